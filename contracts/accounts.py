@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from tallystick.contracts import outcomes
 from tallystick.contracts.authorization import may_open_accounts, may_replace_keys
+from tallystick.contracts.limit_author import after_key_replacement
 from tallystick.contracts.outcomes import Decision, settled
 from tallystick.contracts.state import Account, WorkingSet
 from tallystick.network.wire.genesis import account_id
@@ -56,4 +57,6 @@ def replace_keys(working: WorkingSet, transaction: ReplaceKeys, account: Account
     holder.keys, holder.threshold = transaction.keys, transaction.threshold
     working.changed[transaction.holder] = holder
     working.rekeyed.append(transaction.holder)
+    if working.level.controls:
+        after_key_replacement(working, transaction, holder.participant)
     return outcomes.SETTLED

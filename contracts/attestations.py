@@ -8,12 +8,14 @@ signs, so a service can attest only once per payment and resubmission is harmles
 attestations are deleted by `tallystick.contracts.holds.expire_entries`.
 """
 
+from collections.abc import Callable
+
 from tallystick.contracts import outcomes
 from tallystick.contracts.outcomes import Decision
 from tallystick.contracts.reviewers import is_same_customer, may_decide
-from tallystick.contracts.roles import bank_holder_of, holder_of
+from tallystick.contracts.roles import bank_holder_of, holder_of, limit_author_of
 from tallystick.contracts.state import Account, WorkingSet, decode_record
-from tallystick.network.proofs.governance_records import ATTESTER, LIMIT_AUTHOR, SERVICES
+from tallystick.network.proofs.governance_records import ATTESTER, SERVICES
 from tallystick.network.proofs.hold_records import ATTESTED_RECORD, AttestedRecord, attested_key
 from tallystick.network.wire.errors import present
 from tallystick.network.wire.transactions import Attest, Subject, Transaction
@@ -37,7 +39,7 @@ def _is_approved(working: WorkingSet, wish: Attest, sender: Account) -> bool:
         )
         return wish.account in (bank_holder_of(working, bank, ATTESTER), *network)
     if working.level.controls and wish.subject == Subject.ENDORSEMENT:
-        authors = holder_of(working, LIMIT_AUTHOR), bank_holder_of(working, bank, LIMIT_AUTHOR)
+        authors = limit_author_of(working, None), limit_author_of(working, bank)
         return wish.account in authors or may_decide(working, wish.account, sender)
     role = SERVICES.get(wish.subject)  # type: ignore[call-overload]  # any number may be asked for
     return role is not None and holder_of(working, role) == wish.account
@@ -53,13 +55,16 @@ def _current(working: WorkingSet, service: bytes | None, digest: bytes) -> Attes
 
 def _assessed_by(working: WorkingSet, service: bytes | None, digest: bytes) -> Assessment:
     record = _current(working, service, digest)
-    if record is None:
-        return NOT_ASSESSED
-    if record.subject == Subject.SCORE:
-        return Assessment(score=record.value)
-    if record.subject == Subject.SCREENING:
-        return Assessment(screening_hit=record.value > 0)
-    return Assessment.of(record.value) if record.subject == Subject.ASSESSMENT else NOT_ASSESSED
+    return NOT_ASSESSED if record is None else assessment_in(record.subject, record.value)
+
+
+def assessment_in(subject: int, value: int) -> Assessment:
+    """Return the results that an attestation with this subject and value contains."""
+    if subject == Subject.SCORE:
+        return Assessment(score=value)
+    if subject == Subject.SCREENING:
+        return Assessment(screening_hit=value > 0)
+    return Assessment.of(value) if subject == Subject.ASSESSMENT else NOT_ASSESSED
 
 
 def network_score(working: WorkingSet, digest: bytes) -> int | None:
@@ -68,17 +73,30 @@ def network_score(working: WorkingSet, digest: bytes) -> int | None:
 
 
 def assessment_of(working: WorkingSet, bank: int, digest: bytes, for_network: bool) -> Assessment:
-    """Combine what the network's services and the attester of `bank` say about a payment.
+    """Return what the network's services and the attester of `bank` say about a payment."""
+    return combined_assessment(
+        _assessed_by(working, bank_holder_of(working, bank, ATTESTER), digest),
+        lambda role: holder_of(working, role),
+        lambda service: _assessed_by(working, service, digest),
+        for_network,
+    )
+
+
+def combined_assessment(
+    own: Assessment,
+    holder: Callable[[str], bytes | None],
+    said_by: Callable[[bytes | None], Assessment],
+    for_network: bool,
+) -> Assessment:
+    """Combine the assessment of a bank's attester with those of the network's services.
 
     If the network has a scoring service, only its score counts for the network's rows, so a bank
     cannot replace it with a lower one. A screening hit from either service counts.
     """
-    own = _assessed_by(working, bank_holder_of(working, bank, ATTESTER), digest)
     score = own.score
-    if score is None or (for_network and holder_of(working, SERVICES[Subject.SCORE])):
-        score = network_score(working, digest)
-    screener = holder_of(working, SERVICES[Subject.SCREENING])
-    results = own.screening_hit, _assessed_by(working, screener, digest).screening_hit
+    if score is None or (for_network and holder(SERVICES[Subject.SCORE])):
+        score = said_by(holder(SERVICES[Subject.SCORE])).score
+    results = own.screening_hit, said_by(holder(SERVICES[Subject.SCREENING])).screening_hit
     hit = None if results == (None, None) else any(results)
     return Assessment(score, hit, own.monitoring_hold)
 

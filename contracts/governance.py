@@ -18,8 +18,14 @@ from tallystick.contracts.aml.rules.fraud_score import R28
 from tallystick.contracts.aml.rules.per_payment import R01
 from tallystick.contracts.aml.rules.rolling_total import R04
 from tallystick.contracts.attestations import is_endorsed
+from tallystick.contracts.limit_author import before_role_changes
 from tallystick.contracts.outcomes import Decision, rejected
-from tallystick.contracts.roles import holder_of, is_governor, record_governor_activity
+from tallystick.contracts.roles import (
+    holder_of,
+    is_governor,
+    limit_author_of,
+    record_governor_activity,
+)
 from tallystick.contracts.state import Account, Asset, WorkingSet, decode_record, participant_key
 from tallystick.network.proofs.governance_records import (
     ASSETS,
@@ -28,7 +34,6 @@ from tallystick.network.proofs.governance_records import (
     GOVERNOR,
     LIFE,
     LIFE_KEY,
-    LIMIT_AUTHOR,
     LIMITS,
     LIMITS_MAX,
     ROLE,
@@ -85,6 +90,7 @@ def change(working: WorkingSet, wish: Change | ChangePolicy, _: Account) -> Deci
     if isinstance(limits, RejectReason):
         return rejected(limits)
     governed = is_governor(working, wish.account)
+    before_role_changes(working, wish, None)
     _write(working, wish)
     working.controls.invalidate()
     if limits:
@@ -110,7 +116,7 @@ def authority_fault(working: WorkingSet, wish: Change | ChangePolicy) -> RejectR
     if wish.roles or wish.assets or not needed:
         needed.add(holder_of(working, GOVERNOR))
     if needed == {wish.account}:
-        author = holder_of(working, LIMIT_AUTHOR) if limits or wish.tiers else None
+        author = limit_author_of(working, None) if limits or wish.tiers else None
         endorsed = author is None or is_endorsed(working, wish, author)
         return None if endorsed else RejectReason.ENDORSEMENT_MISSING
     takes_over = (

@@ -6,13 +6,15 @@ A bank's rows only add to the network's, so a bank can tighten a limit but never
 from msgspec.structs import replace
 
 from tallystick.contracts import outcomes
-from tallystick.contracts.aml.measures import row_fault
+from tallystick.contracts.aml.measures import MEASURES, row_fault
 from tallystick.contracts.attestations import is_endorsed
 from tallystick.contracts.authorization import ROOT_SERIAL
 from tallystick.contracts.governance import authority_fault, change
+from tallystick.contracts.incoming_log import start_log
+from tallystick.contracts.limit_author import before_role_changes
 from tallystick.contracts.outcomes import Decision, rejected
 from tallystick.contracts.reviewers import may_decide, may_manage
-from tallystick.contracts.roles import bank_holder_of
+from tallystick.contracts.roles import limit_author_of
 from tallystick.contracts.state import Account, WorkingSet, decode_record
 from tallystick.network.proofs.control_records import (
     NO_POLICY,
@@ -23,7 +25,7 @@ from tallystick.network.proofs.control_records import (
     policy_key,
     set_digest,
 )
-from tallystick.network.proofs.governance_records import LIMIT_AUTHOR, ROLE, RoleRecord, replaced
+from tallystick.network.proofs.governance_records import ROLE, RoleRecord, replaced
 from tallystick.network.wire import bounds
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import NO_ACCOUNT, ChangePolicy, LinkCustomer
@@ -48,12 +50,15 @@ def change_policy(working: WorkingSet, wish: ChangePolicy, sender: Account) -> D
         if made.reason:
             return made
     else:
+        before_role_changes(working, wish, bank)
         for role in wish.roles:
             given = RoleRecord(1, role.holder, 0, *signed)
             working.written[bank_role_key(bank, role.role)] = ROLE.encode(given)
     for each in wish.limit_sets:
         stored = StoredLimitSet(each.rows, working.height, working.time_ms, wish.account, wish.id)
         _write_set(working, bank, each, stored)
+    if any(MEASURES[row.measure].incoming for each in wish.limit_sets for row in each.rows):
+        start_log(working)
     working.controls.invalidate()
     for each in wish.limit_sets:
         if each.holder != NO_ACCOUNT:
@@ -72,7 +77,7 @@ def _bank_fault(working: WorkingSet, wish: ChangePolicy, sender: Account) -> Rej
     holders = [each.holder for each in wish.limit_sets if each.holder != NO_ACCOUNT]
     if not all(may_manage(working, wish.account, sender, each) for each in holders):
         return RejectReason.NOT_PERMITTED
-    author = bank_holder_of(working, bank, LIMIT_AUTHOR)
+    author = limit_author_of(working, bank)
     if wish.limit_sets and author is not None and not is_endorsed(working, wish, author):
         return RejectReason.ENDORSEMENT_MISSING
     for role in wish.roles:

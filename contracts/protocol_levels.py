@@ -153,10 +153,11 @@ _LEVEL_4: Final = replace(
         ("controls-from", 1),
         ("customer", 1),
         ("due", 1),
+        ("incoming-findings", 1),
         ("limits", 1),
         ("waiting", 2),
     ),
-    golden="70ba27c38067673bd9c5b6c817e2a4460ff8f6be61b1ea9ff23f81f38f818381",
+    golden="6a3f6e46303f1ba1dc7595ed604e1b57aeb8f6fbecc750240c6916e2d1743313",
     roles=(*_LEVEL_3.roles, "freeze-authority", "limit-author"),
     measures=(1, 2, 3, 4, 5, 6, 7, 8),
     bank_roles=("attester", "limit-author", "settlement-account"),
@@ -168,7 +169,7 @@ _LEVEL_5: Final = replace(
     number=5,
     kinds=(*_LEVEL_4.kinds, (18, "instruction"), (19, "resolve"), (20, "redeem")),
     records=(*_LEVEL_4.records, ("approval", 1), ("deal", 1), ("pending", 1)),
-    golden="cbc6973608e19fcfa980d7809efaa105273efe90ec655da4f722622373f0a881",
+    golden="80c53926a62ebf1beeab6d1d2b731b82682e1fa28e3c352eeac592ee2609f95d",
     instructions=True,
 )
 
@@ -177,7 +178,7 @@ _LEVEL_6: Final = replace(
     number=6,
     kinds=(*_LEVEL_5.kinds, (21, "manage_queue"), (22, "set_calendar"), (23, "extend_day")),
     records=(*_LEVEL_5.records, ("calendar", 1), ("netting", 1), ("queue", 1), ("queues", 1)),
-    golden="d54962f5eca4887d1c286438796e422930398e333d045d0b1fad26fd98510b81",
+    golden="07a8b1ec15b0e178801de1b723c6469ed843ef1dc677a57a394e2db4f9295eec",
     queues=True,
 )
 

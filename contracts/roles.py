@@ -17,9 +17,12 @@ from tallystick.network.proofs.governance_records import (
     GOVERNOR,
     LIFE,
     LIFE_KEY,
+    LIMIT_AUTHOR,
+    OUTGOING_AUTHOR,
     ROLE,
     SETTLEMENT_ACCOUNT,
     GovernorActivityRecord,
+    required_author,
     role_key,
 )
 from tallystick.network.wire.errors import present
@@ -44,6 +47,22 @@ def bank_holder_of(working: WorkingSet, bank: int, role: str) -> bytes | None:
     """Return the id of the account that holds one of a bank's roles, or None if there is none."""
     record = decode_record(ROLE, working.record(bank_role_key(bank, role)))
     return None if record is None or record.holder == NO_ACCOUNT else record.holder
+
+
+def key_of_role(bank: int | None, role: str) -> bytes:
+    """Return the state key of a bank's role, or of the network's for None."""
+    return role_key(role) if bank is None else bank_role_key(bank, role)
+
+
+def limit_author_of(working: WorkingSet, bank: int | None) -> bytes | None:
+    """Return the account that must endorse changes of a bank's limits, or of the network's for
+    None. See `required_author`.
+    """
+    role, outgoing = (
+        decode_record(ROLE, working.record(key_of_role(bank, name)))
+        for name in (LIMIT_AUTHOR, OUTGOING_AUTHOR)
+    )
+    return required_author(role, outgoing, working.time_ms)
 
 
 def is_banks_own(working: WorkingSet, name: bytes) -> bool:

@@ -428,6 +428,8 @@ class BlockResult:
     a netting pass come last and move as one step, so their credits must be applied first.
     """
     passes: Sequence[PassReport] = ()
+    incoming: bytes = b""
+    """The encoded `IncomingBatch`, or empty bytes if no payee's rule reported or rejected."""
 
 
 class WorkingAccounts(dict[bytes, Account | None]):

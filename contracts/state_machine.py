@@ -23,6 +23,7 @@ from tallystick.contracts.block_end import expire_overdue, settle_resolved
 from tallystick.contracts.deadlines import deadline_error, orderable_until, reserved_since_ms
 from tallystick.contracts.governance import change
 from tallystick.contracts.holds import decide, expire_entries, is_still_held
+from tallystick.contracts.incoming_log import extend_log
 from tallystick.contracts.instructions import instruct
 from tallystick.contracts.invariants import (
     check_consumed_once,
@@ -319,6 +320,7 @@ def execute_block(state: StateReader, block: BlockInput) -> BlockResult:
     ended = settle_resolved(working)
     passes = run_passes(working, block) if level.queues else []
     ended += settle_resolved(working, len(ended))
+    incoming = extend_log(working) if level.controls and (made or ended) else b""
     records = working.records()
     working.controls.close()
     records.update(windows)
@@ -337,6 +339,7 @@ def execute_block(state: StateReader, block: BlockInput) -> BlockResult:
         rekeyed=tuple(working.rekeyed),
         ended=tuple(ended),
         passes=tuple(passes),
+        incoming=incoming,
     )
     check_records(records, level_in(records[LEVEL_KEY]) if LEVEL_KEY in records else working.level)
     interim = [

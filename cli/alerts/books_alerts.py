@@ -98,7 +98,8 @@ BOOKS_ALARMS: Final = (
         'tallystick_books_open_alarms{kind="history-gone"} > 0',
         0,
         "No node has the blocks that {{ $labels.node }} needs next",
-        "The books service cannot continue until an operator makes these blocks available.",
+        "The books service cannot continue, or lacks findings on incoming payments, until an "
+        "operator makes these blocks available.",
     ),
     Alarm(
         "PeopleKeysMismatch",

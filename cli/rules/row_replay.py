@@ -141,6 +141,5 @@ def _reported(found: Replay) -> reported.LimitReplay:
         for payment, amount_minor, before, after, may_wait in found.differences
         if payment.asset is not None
     )
-    return reported.LimitReplay(
-        found.payments, found.is_partial, found.not_replayed, totals, differences
-    )
+    omissions = tuple(reported.ReplayOmission(*each) for each in found.not_replayed)
+    return reported.LimitReplay(found.payments, found.is_partial, omissions, totals, differences)

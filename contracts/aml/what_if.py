@@ -17,9 +17,9 @@ from tallystick.contracts.aml.active_limits import NO_LIMITS, ActiveRules
 from tallystick.contracts.aml.controls import AccountFacts, Controls, Credit
 from tallystick.contracts.aml.counters import SPANS
 from tallystick.contracts.aml.evaluation import evaluate
-from tallystick.contracts.aml.measures import MEASURES
+from tallystick.contracts.aml.measures import row_rule
 from tallystick.contracts.aml.measures.definition import Attempt
-from tallystick.contracts.aml.profile import judge_rows
+from tallystick.contracts.aml.profile import MISSING, RowFinding, judge_rows
 from tallystick.contracts.aml.rolling_window import Window
 from tallystick.contracts.aml.rule_outcome import ALLOW, HOLD, REJECT
 from tallystick.network.proofs.aml_findings import Finding2
@@ -32,7 +32,7 @@ from tallystick.network.proofs.control_records import (
 )
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import NO_ACCOUNT
-from tallystick.network.wire.transactions.controls import NOT_ASSESSED, LimitSet, Period
+from tallystick.network.wire.transactions.controls import NOT_ASSESSED, Assessment, LimitSet, Period
 
 BY_RULE: Final = frozenset(
     reason.number
@@ -116,6 +116,10 @@ class PastPayment(NamedTuple):
     received: Sequence[Credit]
     """The legs that the payees' rows judge. Empty if the payment only became pending."""
     may_wait: bool
+    assessments: tuple[Assessment, Assessment] = NOT_ASSESSED, NOT_ASSESSED
+    """What was attested about the payment, for a bank's rows and for the network's."""
+    unanswered: frozenset[int] = frozenset()
+    """The measures that were required at the time, but not attested."""
 
 
 class RowResult(NamedTuple):
@@ -125,13 +129,16 @@ class RowResult(NamedTuple):
     account: bytes = b""
     """The account whose row produced `finding`."""
     finding: Finding2 | None = None
+    skipped: frozenset[str] = frozenset()
+    """The names of the measures whose rows were left out for lack of a recorded result."""
 
 
 class RowSimulation:
     """Replays payments in order against limit rows, with the ledger's own `Controls`.
 
-    Counters start empty, as they do when a row is added. Rows that need an attestation are left
-    out, and a held payment is never released. This class implements `controls.LedgerView`.
+    Counters start empty, as they do when a row is added. A held payment is never released. A row
+    is left out for a payment if its service was never asked, because its answer is unknown. This
+    class implements `controls.LedgerView`.
     """
 
     height = 0
@@ -149,7 +156,8 @@ class RowSimulation:
         """
         self.accounts, self.time_ms = accounts, 0
         self._records: dict[bytes, bytes | None] = {}
-        self._controls = Controls(self, lambda *_: NOT_ASSESSED)
+        self._assessments = NOT_ASSESSED, NOT_ASSESSED
+        self._controls = Controls(self, self._assess)
         for bank, each in sets:
             self._set(bank, each)
         for name, pseudonym in customers.items():
@@ -162,24 +170,26 @@ class RowSimulation:
     def apply(self, payment: PastPayment) -> RowResult:
         """Judge a payment, and count it unless the rows reject it."""
         self._advance(payment.time_ms)
-        controls, sent, result = self._controls, payment.sent, RowResult()
+        controls, sent = self._controls, payment.sent
         is_judged = sent and sent[0].debtor in self.accounts
         profile = controls.profiles[sent[0].debtor, sent[0].asset] if is_judged else None
         if profile is None:
             return self._receive(payment.received)
         attempt = Attempt(sum(leg.amount_minor for leg in sent), len(sent), sent[0].creditor, b"")
+        self._assessments = payment.assessments
         verdict = judge_rows(profile.outgoing, attempt)
-        if verdict.action:
-            finding = next(each for each in verdict.findings if each[2] == verdict.action)
-            result = RowResult(verdict.action, profile.name, Finding2(*finding))
-        if verdict.action == HOLD and payment.may_wait:
+        result = _result_of(verdict.findings, profile.name, payment.unanswered)
+        if result.action == HOLD and payment.may_wait:
             profile.count_held(attempt)
-        if verdict.action >= HOLD:
+        if result.action >= HOLD:
             return result
         received = self._receive(payment.received)
         if received.action != REJECT:
             profile.count_sent(attempt)
-        return received if received.action > result.action else result
+        return max(result, received, key=lambda each: each.action)._replace(skipped=result.skipped)
+
+    def _assess(self, _bank: int, _digest: bytes, for_network: bool) -> Assessment:
+        return self._assessments[for_network]
 
     def _receive(self, legs: Sequence[Credit]) -> RowResult:
         controls = self._controls
@@ -205,11 +215,10 @@ class RowSimulation:
         if time_ms // bucket_ms != self.time_ms // bucket_ms:
             self._records |= self._controls.records()
             self.time_ms = time_ms
-            self._controls = Controls(self, lambda *_: NOT_ASSESSED)
+            self._controls = Controls(self, self._assess)
 
     def _set(self, bank: int | None, new: LimitSet) -> None:
-        rows = tuple(row for row in new.rows if not MEASURES[row.measure].attested)
-        stored = StoredLimitSet(rows, 0, 0, b"", b"")
+        stored = StoredLimitSet(new.rows, 0, 0, b"", b"")
         if new.holder == NO_ACCOUNT:
             key = policy_key(bank, new.asset)
             known = self._records.get(key)
@@ -219,3 +228,18 @@ class RowSimulation:
         elif new.holder in self.accounts:
             state = self._controls.of_account(new.holder)
             state.limits[new.asset], state.dirty = stored, True
+
+
+def _result_of(
+    findings: Iterable[RowFinding], account: bytes, unanswered: Collection[int]
+) -> RowResult:
+    """Return the most severe of a payer's findings, leaving out those with an unknown input."""
+    result, skipped = RowResult(), set[str]()
+    for fields in findings:
+        finding = Finding2(*fields)
+        rule = row_rule(finding.rule) if finding.observed == MISSING else None
+        if rule is not None and rule.measure.attested and rule.measure.number not in unanswered:
+            skipped.add(rule.measure.name)
+        elif finding.outcome > result.action:
+            result = RowResult(finding.outcome, account, finding)
+    return result._replace(skipped=frozenset(skipped))

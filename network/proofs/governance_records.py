@@ -19,6 +19,7 @@ from tallystick.network.wire import bounds
 from tallystick.network.wire.codec import Codec
 from tallystick.network.wire.digest import ZERO, Tag
 from tallystick.network.wire.transactions import (
+    NO_ACCOUNT,
     AssetCode,
     Bytes20,
     Change,
@@ -64,6 +65,15 @@ FREEZE_AUTHORITY: Final = "freeze-authority"
 LIMIT_AUTHOR: Final = "limit-author"
 """From level 4: while the network or a bank assigns this role, its holder must endorse each of
 their changes to limits.
+"""
+OUTGOING_AUTHOR: Final = "outgoing-limit-author"
+"""The name of a role record that only the ledger writes, when the limit author is replaced without
+its consent. Until the block time in `after_ms`, its holder must endorse changes of limits. If the
+holder is `NO_ACCOUNT`, no limit can change until then.
+"""
+AUTHOR_NOTICE_MS: Final = 7 * 86_400_000
+"""The notice period before a limit author is replaced without its consent. It is long enough for
+the author or a supervisor to notice, even over a holiday.
 """
 ATTESTER: Final = "attester"
 """From level 4: the bank role that attests to scores, screening and monitoring results."""
@@ -187,6 +197,19 @@ class RoleRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields=Tru
     height: Height
     account: Account
     id: Id
+
+
+def required_author(
+    role: RoleRecord | None, outgoing: RoleRecord | None, time_ms: int
+) -> bytes | None:
+    """Return the account that must endorse a change of limits at a block time, or None.
+
+    `role` and `outgoing` are the records of `LIMIT_AUTHOR` and `OUTGOING_AUTHOR`. The result is
+    `NO_ACCOUNT` while limits cannot change.
+    """
+    if outgoing is not None and time_ms < outgoing.after_ms:
+        return outgoing.holder
+    return None if role is None or role.holder == NO_ACCOUNT else role.holder
 
 
 class AppointmentRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):

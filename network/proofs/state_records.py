@@ -26,7 +26,7 @@ FORMAT: Final = "tallystick/record"
 
 _NAME: Final = re.compile(
     r"(?P<of>account/|tier/)(?P<account>[0-9a-f]{40})|asset/[A-Z][A-Z0-9]{2,11}|role/[a-z-]{1,24}|assets|rules|members"
-    r"|limits/[A-Z][A-Z0-9]{2,11}|controls-from|calendar/[A-Z][A-Z0-9]{2,11}"
+    r"|limits/[A-Z][A-Z0-9]{2,11}|controls-from|incoming-findings|calendar/[A-Z][A-Z0-9]{2,11}"
 )
 _BANK_NAME: Final = re.compile(
     r"(?P<of>[a-z-]+/)(?P<bank>[0-9]{1,9})(/(?P<rest>[A-Za-z0-9-]{1,64}))?"
@@ -39,13 +39,13 @@ TIER_KEY: Final = b"tier/"
 APPOINTED: Final = b"appointed/"
 """The key prefix of reviewer appointment records."""
 
-_CUSTOMER: Final = b"customer/"
+_HEX_NAMED: Final = (b"customer/", b"waiting/")
 _OF_A_BANK: Final = {
     APPOINTED: re.compile(""),
     b"bank-limits/": re.compile("[A-Z][A-Z0-9]{2,11}"),
     b"queue/": re.compile("[A-Z][A-Z0-9]{2,11}"),
     b"bank-role/": re.compile("[a-z-]{1,24}"),
-    _CUSTOMER: re.compile("[0-9a-f]{64}"),
+    **dict.fromkeys(_HEX_NAMED, re.compile("[0-9a-f]{64}")),
 }
 """The key prefixes of named records that belong to one bank, with the form of the name's last part.
 The bank's number follows the prefix.
@@ -75,9 +75,10 @@ def key_of(name: str) -> bytes:
     """Convert a record name to its state key, or raise `Refused(BAD_REQUEST)`.
 
     Valid names are `account/ID`, `tier/ID`, `asset/CODE`, `role/NAME`, `appointed/BANK`, `assets`,
-    `rules` and `members`, where ID is 40 hex digits. From protocol level 4, there are also
-    `limits/CODE`, `bank-limits/BANK/CODE`, `bank-role/BANK/NAME`, `customer/BANK/PSEUDONYM` (64
-    hex digits) and `controls-from`. Level 6 adds `queue/BANK/CODE` and `calendar/CODE`.
+    `waiting/BANK/DIGEST`, `rules` and `members`, where ID is 40 hex digits. From protocol level 4,
+    there are also `limits/CODE`, `bank-limits/BANK/CODE`, `bank-role/BANK/NAME`,
+    `customer/BANK/PSEUDONYM` (64 hex digits), `controls-from` and `incoming-findings`. Level 6
+    adds `queue/BANK/CODE` and `calendar/CODE`.
     """
     if (key := _bank_key_of(name)) is not None:
         return key
@@ -99,7 +100,7 @@ def _bank_key_of(name: str) -> bytes | None:
     prefix, rest = found["of"].encode(), found["rest"] or ""
     if prefix not in _OF_A_BANK or not _OF_A_BANK[prefix].fullmatch(rest):
         return None
-    last = bytes.fromhex(rest) if prefix == _CUSTOMER else rest.encode()
+    last = bytes.fromhex(rest) if prefix in _HEX_NAMED else rest.encode()
     return prefix + int(found["bank"]).to_bytes(4, "big") + last
 
 
@@ -116,7 +117,7 @@ def shown_key(key: bytes) -> str:
             return f"{of.decode()}{key.removeprefix(of).hex()}"
     if (bank := bank_of_key(key)) is not None:
         prefix, _, rest = key.partition(b"/")
-        last = rest[4:].hex() if key.startswith(_CUSTOMER) else rest[4:].decode("ascii", "replace")
+        last = rest[4:].hex() if key.startswith(_HEX_NAMED) else rest[4:].decode("ascii", "replace")
         name = f"{prefix.decode()}/{bank}/{last}".removesuffix("/")
         return name if _bank_key_of(name) == key else key.hex()
     name = key.decode("ascii", "replace")

@@ -44,6 +44,7 @@ HANDLERS: Final[Mapping[str, Handler]] = MappingProxyType(
         "record": ledger_reads.record,
         "block": ledger_reads.block,
         "blocks": block_feed.blocks,
+        "incoming_findings": block_feed.incoming_findings,
         "checkpoint_latest": checkpoints.newest,
         "checkpoint": checkpoints.at_height,
         "consistency": checkpoints.consistency,

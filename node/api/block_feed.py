@@ -39,6 +39,15 @@ async def blocks(request: web.Request) -> web.Response:
     return web.Response(body=body, content_type=_CONTENT_TYPE)
 
 
+async def incoming_findings(request: web.Request) -> web.Response:
+    """Respond with the findings on incoming payments of block `height` and of earlier blocks."""
+    height = height_of("height", request.query.get("height", ""))
+    after = height_of("after", request.query.get("after", "0"))
+    async with request.app[TURNS].turn():
+        body = request.app[PARTS].node.reader.incoming_batches(height, after)
+    return web.Response(body=body, content_type=_CONTENT_TYPE)
+
+
 async def _wait_for(app: web.Application, height: int, wait_ms: int) -> None:
     """Wait until the block at `height` exists, `wait_ms` has passed, or the server stops."""
     parts, waiting = app[PARTS], app[WAITING]

@@ -15,9 +15,9 @@ _PATH_PATTERNS = {
 _QUERY_PATTERNS = {
     "name": (
         "^(account/[0-9a-f]{40}|tier/[0-9a-f]{40}|asset/[A-Z][A-Z0-9]{2,11}|role/[a-z-]{1,24}"
-        "|assets|rules|members|appointed/[0-9]{1,9}|controls-from"
+        "|assets|rules|members|appointed/[0-9]{1,9}|controls-from|incoming-findings"
         "|limits/[A-Z][A-Z0-9]{2,11}|bank-limits/[0-9]{1,9}/[A-Z][A-Z0-9]{2,11}"
-        "|bank-role/[0-9]{1,9}/[a-z-]{1,24}|customer/[0-9]{1,9}/[0-9a-f]{64}"
+        "|bank-role/[0-9]{1,9}/[a-z-]{1,24}|(customer|waiting)/[0-9]{1,9}/[0-9a-f]{64}"
         "|calendar/[A-Z][A-Z0-9]{2,11}|queue/[0-9]{1,9}/[A-Z][A-Z0-9]{2,11})$"
     ),
     "digest": _PATH_PATTERNS["id"],
@@ -30,6 +30,8 @@ _QUERY_PATTERNS = {
     "receipts": "^yes$",
     "batches": "^(each|once)$",
     "from": "^[0-9]{1,18}$",
+    "height": "^[0-9]{1,18}$",
+    "after": "^[0-9]{1,18}$",
     "to": "^[0-9]{1,18}$",
     "wait_ms": "^[0-9]{1,18}$",
     "level": "^[0-9]{1,5}$",

@@ -100,7 +100,7 @@ async def receipt(request: web.Request) -> web.Response:
     if place is None:
         check_ids(principal, account, reader.account(account))
         if reader.pending(account, id_) is not None:
-            raise _pruned_instruction()
+            raise _pruned_payment()
         reader.check_known(_deadline(request))
         raise Refused(
             RejectReason.NOT_FOUND,
@@ -246,18 +246,19 @@ async def transaction(request: web.Request) -> web.Response:
     return _model(waiting)
 
 
-def _pruned_instruction() -> Refused:
+def _pruned_payment() -> Refused:
     return Refused(
         RejectReason.BELOW_SNAPSHOT,
-        "An instruction has used this id, but this node no longer has the block of its latest "
-        "outcome. GET /v1/accounts/{account}/pending/{id} returns a proof of its state.",
+        "A payment has used this id, but this node no longer has the block of its latest outcome. "
+        "GET /v1/accounts/{account}/pending/{id} proves the state of an instruction, and the "
+        "record waiting/BANK/DIGEST that of another held payment.",
     )
 
 
 def _still_pending(account: bytes, id_: bytes, record: PendingRecord) -> BaseModel:
-    """Describe an instruction whose block was pruned. Its index in that block is unknown."""
+    """Describe a pending payment whose block was pruned. Its index in that block is unknown."""
     if record.state == PendingState.ENDED:
-        raise _pruned_instruction()
+        raise _pruned_payment()
     status = Status.QUEUED if record.state == PendingState.QUEUED else Status.HELD
     return schemas.TransactionResponse.model_validate(
         {

@@ -124,9 +124,10 @@ class Ledger(Protocol):
         ...
 
     def pending(self, account: bytes, payment_id: bytes, /) -> PendingRecord | None:
-        """Return the record of an instruction that is pending or has recently ended, or None.
+        """Return the record of an instruction that is pending or has recently ended, or of a held
+        `Payment` whose block was pruned. Return None if there is neither.
 
-        Such a record keeps the id in use even if `locate` no longer finds the instruction's block.
+        Such a record shows that the id was used even if `locate` no longer finds the block.
         """
         ...
 
@@ -182,6 +183,12 @@ class Ledger(Protocol):
     def run(self, first: int, /) -> bytes:
         """Return an encoded range of blocks that starts at height `first`. May raise
         `Refused(BELOW_SNAPSHOT)`.
+        """
+        ...
+
+    def incoming_batches(self, height: int, after: int, /) -> bytes:
+        """Return the encoded findings on incoming payments of block `height`, and of the blocks
+        between `after` and it, newest first. May raise `Refused(NOT_FOUND)`.
         """
         ...
 

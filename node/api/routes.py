@@ -194,6 +194,21 @@ ROUTES: tuple[Route, ...] = (
         refusals=(RejectReason.BAD_REQUEST, RejectReason.BELOW_SNAPSHOT),
     ),
     Route(
+        "incoming_findings",
+        "GET",
+        "/v1/incoming-findings",
+        ALL_READERS,
+        "Get the findings on incoming payments of one block and of earlier blocks, newest first, in "
+        "storage format. The record `incoming-findings` names the latest such block.",
+        None,
+        query=(
+            ("height", f"The height of a block that has findings. {NEEDED}"),
+            ("after", "Return only blocks above this height. The default is 0."),
+        ),
+        kinds=("application/octet-stream",),
+        refusals=(RejectReason.BAD_REQUEST, RejectReason.NOT_FOUND),
+    ),
+    Route(
         "checkpoint_latest",
         "GET",
         "/v1/checkpoints/latest",

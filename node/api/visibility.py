@@ -13,6 +13,7 @@ from typing import Final
 
 from tallystick.network.proofs.business_calendar import CALENDAR
 from tallystick.network.proofs.governance_records import ASSETS_KEY, RULES_KEY
+from tallystick.network.proofs.incoming_findings import INCOMING_HEAD_KEY
 from tallystick.network.proofs.pending_records import PENDING_RECORD, PendingState
 from tallystick.network.proofs.receipts import Cause, Receipt, Status, for_customer
 from tallystick.network.proofs.state_records import TIER_KEY, bank_of_key
@@ -80,6 +81,8 @@ def check_record(reader: Ledger, principal: Principal, key: bytes) -> None:
         raise Refused(
             RejectReason.FORBIDDEN, "This record requires the scope read:own or read:all."
         )
+    if key == INCOMING_HEAD_KEY:  # it would show a payer's bank which blocks have findings
+        raise Refused(RejectReason.FORBIDDEN, "This record requires the scope read:all.")
     for prefix in (ACCOUNT_KEY, TIER_KEY):
         if key.startswith(prefix):
             named = AccountId(key.removeprefix(prefix))

@@ -39,6 +39,7 @@ BACKED_UP: Final = (
     schema.TAKEN,
     schema.REJECTED,
     schema.ENDED,
+    schema.CARRIED,
     schema.CONSUMED,
 )
 """The tables and rows in a backup, which are exactly the certified ledger. Consensus state, the

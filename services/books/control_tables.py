@@ -17,6 +17,7 @@ from sqlalchemy import (
     SmallInteger,
     String,
     Table,
+    Text,
 )
 
 Number = BigInteger().with_variant(Integer, "sqlite")
@@ -60,6 +61,65 @@ class ControlTables(NamedTuple):
     """
     bank_roles: Table
     """Each assignment of a bank's role. `holder` is NULL if the role was vacated."""
+    attestations: Table
+    """Each settled attestation of a score, screening or monitoring result, for replays.
+
+    `digest_end` is that of the payment, as in `payments`. The three results are NULL if absent.
+    """
+
+
+class IncomingTables(NamedTuple):
+    """The findings on incoming payments. Stored blocks lack them, so they outlive a generation."""
+
+    findings: Table
+    """One row per finding. `position` is the block's height with the credit's index among
+    those of its bank, and `step` orders the findings on one credit.
+    """
+    gaps: Table
+    """Each run of batches that is known to exist but is not stored (`incoming_findings.Gap`)."""
+    progress: Table
+    """One row: the latest known batch, the block at which the log's head was last proven, and the
+    shard's banks as text.
+    """
+
+
+def incoming_tables(metadata: MetaData) -> IncomingTables:
+    """Define the tables of findings on incoming payments."""
+    findings = Table(
+        "incoming_findings",
+        metadata,
+        Column("position", Number, primary_key=True, autoincrement=False),
+        Column("bank", Number, primary_key=True, autoincrement=False),
+        Column("step", SmallInteger, primary_key=True, autoincrement=False),
+        Column("account", LargeBinary, nullable=False),
+        Column("payment", LargeBinary, nullable=False),
+        Column("asset", String(12), nullable=False),
+        Column("amount_minor", Number, nullable=False),
+        Column("rule", SmallInteger, nullable=False),
+        Column("outcome", SmallInteger, nullable=False),
+        Column("window_s", Number, nullable=False),
+        Column("observed", Number, nullable=False),
+        Column("threshold", Number, nullable=False),
+    )
+    Index("incoming_findings_bank", findings.c.bank, findings.c.position)
+    Index("incoming_findings_account", findings.c.account, findings.c.position)
+    gaps = Table(
+        "incoming_gaps",
+        metadata,
+        Column("height", Number, primary_key=True, autoincrement=False),
+        Column("hash", LargeBinary, nullable=False),
+        Column("after", Number, nullable=False),
+        Column("proven", Number, nullable=False),
+    )
+    progress = Table(
+        "incoming_progress",
+        metadata,
+        Column("number", Integer, primary_key=True, autoincrement=False),
+        Column("latest", Number, nullable=False),
+        Column("proven", Number, nullable=False),
+        Column("banks", Text, nullable=False),
+    )
+    return IncomingTables(findings, gaps, progress)
 
 
 def pending_tables(metadata: MetaData, generation: int) -> PendingTables:
@@ -117,7 +177,18 @@ def control_tables(metadata: MetaData, generation: int) -> ControlTables:
         Column("holder", LargeBinary),
     )
     versions = _restrictions(metadata, generation), _limit_sets(metadata, generation)
-    return ControlTables(customers, *versions, bank_roles)
+    attestations = Table(
+        f"attestations_{generation}",
+        metadata,
+        Column("position", Number, primary_key=True, autoincrement=False),
+        Column("digest_end", Number, nullable=False),
+        Column("service", LargeBinary, nullable=False),
+        Column("until_ms", Number, nullable=False),
+        Column("score", Integer),
+        Column("screening_hit", Boolean),
+        Column("monitoring_hold", Boolean),
+    )
+    return ControlTables(customers, *versions, bank_roles, attestations)
 
 
 def _restrictions(metadata: MetaData, generation: int) -> Table:

@@ -1,5 +1,4 @@
-"""Reads from the nodes what only the ledger's state contains: the usage of an account's limit rows,
-and the findings on its incoming payments.
+"""Reads from the nodes what only the ledger's state contains: the usage of an account's limit rows.
 
 The request carries the service's own token, so the caller must check what the viewer may see.
 """
@@ -34,32 +33,11 @@ class RowUsage(Struct, frozen=True):
     counted_since_ms: int | None
 
 
-class IncomingResult(Struct, frozen=True):
-    """A limit row that reported or rejected an incoming payment."""
-
-    height: int
-    payment: str
-    asset: str
-    rule: int
-    action: str
-    window_s: int
-    observed: int
-    threshold: int
-
-
-class ConfidentialUsage(Struct, frozen=True):
-    """The latest findings on incoming payments, oldest first, and the number of all of them."""
-
-    incoming: tuple[IncomingResult, ...]
-    incoming_total: int
-
-
 class AccountUsage(Struct, frozen=True):
     """One node's report on an account, without proof."""
 
     height: int
     limits: tuple[RowUsage, ...]
-    confidential: ConfidentialUsage | None
 
 
 @dataclass(frozen=True, slots=True)

@@ -29,6 +29,7 @@ from tallystick.services.books.control_tables import (
     ControlTables,
     PendingTables,
     control_tables,
+    incoming_tables,
     pending_tables,
 )
 from tallystick.services.books.control_tables import Number as Number  # noqa: PLC0414  # an explicit re-export
@@ -63,6 +64,8 @@ REMOVAL_KINDS: Final = (NUMBER_OF[Seize], NUMBER_OF[Redeem])
 
 PERMANENT_METADATA: Final = MetaData()
 """The tables that a rebuild does not touch."""
+
+INCOMING: Final = incoming_tables(PERMANENT_METADATA)
 
 RECORDS: Final = Table(
     "records",

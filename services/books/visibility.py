@@ -136,6 +136,10 @@ class ControlDetail(StrEnum):
     """Restrictions and their history, including review flags and amounts blocked by screening."""
     CUSTOMERS = "customers"
     """Which accounts belong to one customer."""
+    INCOMING_FINDINGS = "incoming findings"
+    """What the account's own rows reported or rejected when it was paid. The payer's bank is just
+    another bank here.
+    """
 
 
 VISIBLE_CONTROLS: Final[Mapping[ControlSide, frozenset[ControlDetail]]] = MappingProxyType(

@@ -159,6 +159,16 @@ def test_four_eyes_and_confidential_controls(net: RunningNetwork) -> None:
             payer.controls(payer.account)
         assert reason_of(author.pay(payer.account, "1.00", "USD")) is RejectReason.DECLINED
 
+        assert bank.assign_bank_role("limit-author", None)
+        plan = bank.plan_change({"bank_rule": [visible | {"threshold": "900"}]})
+        with pytest.raises(NotSent, match=f"account {author.account.hex()} must endorse"):
+            bank.change(plan)
+        assert author.endorse(plan)
+        assert bank.change(plan)
+        assert bank.record(f"bank-role/{bank.balance().participant}/outgoing-limit-author").value
+        with pytest.raises(Denied):
+            bank.record("incoming-findings")
+
 
 @pytest.mark.slow
 def test_a_payer_frees_an_overdue_hold_before_the_sweep(net: RunningNetwork) -> None:

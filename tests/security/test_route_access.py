@@ -139,6 +139,7 @@ LEDGER_READS = {
     ),
 }
 NODE = {
+    "GET /v1/incoming-findings": allow(SUPERVISORS, 400),  # the request names no block
     **COMMON,
     **LEDGER_READS,
     "POST /v1/transactions": allow(SUBMITTERS - STRANGERS),
@@ -187,6 +188,7 @@ BOOKS_API = {
         "GET /v1/bank-roles/changes",
         "GET /v1/restrictions",
         "GET /v1/restrictions/changes",
+        "GET /v1/incoming-findings",
     ),
     # The request names no asset.
     **rows(allow(INSTITUTIONS, 400), "GET /v1/queue", "GET /v1/liquidity"),
@@ -314,6 +316,7 @@ PAGES = {
         allow(INSTITUTIONS),
         "GET /rules/limits",
         "GET /compliance/restrictions",
+        "GET /compliance/incoming",
         "GET /compliance/send",
     ),
     "GET /accounts/{account}/controls": allow(OWN_BANK | SUPERVISORS),

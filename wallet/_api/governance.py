@@ -13,12 +13,14 @@ from tallystick.network.proofs.control_records import NO_POLICY, POLICY_RECORD, 
 from tallystick.network.proofs.governance_records import (
     ASSETS,
     LIMIT_AUTHOR,
+    OUTGOING_AUTHOR,
     ROLE,
     ROLES,
     TIER,
     RoleRecord,
     TierRecord,
     limits_in,
+    required_author,
 )
 from tallystick.network.proofs.hex_repr import readable
 from tallystick.network.wire import bounds
@@ -217,6 +219,11 @@ class GovernanceMixin(SubmissionMixin):
         if await self._earlier.outcome(transaction) is None:  # otherwise, this is a repeated call
             who = "a cosigner" if endorser == NO_ACCOUNT else f"account {endorser.hex()}"
             detail = f"{who} must endorse this transaction first; nothing was sent"
+            if endorser == NO_ACCOUNT and isinstance(transaction, Change | ChangePolicy):
+                detail = (
+                    "limits cannot change for 7 days after a root account has replaced the limit "
+                    "author's keys; nothing was sent"
+                )
             raise NotSent(RejectReason.ENDORSEMENT_MISSING, detail)
 
     async def raise_level(
@@ -322,7 +329,8 @@ class GovernanceMixin(SubmissionMixin):
         if policy is not None and policy.for_bank:
             owner = f"bank-role/{(await self.balance(AccountId(policy.account))).participant}"
         role = await self._value(f"{owner}/{LIMIT_AUTHOR}", ROLE)
-        return None if role is None or role.holder == NO_ACCOUNT else role.holder
+        outgoing = role and await self._value(f"{owner}/{OUTGOING_AUTHOR}", ROLE)
+        return required_author(role, outgoing, self.checker.time_ms)
 
     async def _has_endorsed(self, endorser: bytes, transaction: Transaction) -> bool:
         if endorser == NO_ACCOUNT:

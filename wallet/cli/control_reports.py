@@ -52,7 +52,10 @@ def show(
             ("accounts of the customer", found["customer_accounts"]),
             ("restrictions", [each["description"] for each in found["restrictions"]]),
             ("rules for this account alone", found["rules"]),
-            ("latest findings on incoming payments", found["incoming"]),
+            (
+                "latest findings on incoming payments (the books service lists all)",
+                found["incoming"],
+            ),
         ):
             typer.echo("\n  ".join([f"{title}:{'' if lines else ' none'}", *lines]))
         typer.echo(f"as of block {found['height']}")

@@ -12,6 +12,7 @@ from typing import Final, TypeAlias
 from tallystick.network.proofs.control_records import StoredLimitSet
 from tallystick.network.proofs.governance_records import (
     ATTESTER,
+    AUTHOR_NOTICE_MS,
     COMPLIANCE,
     FREEZE_AUTHORITY,
     GOVERNOR,
@@ -191,6 +192,13 @@ def describe_change(
             continue
         duty = DUTIES.get(role.role, "").format(days=role.after_ms // DAY_MS, subject=role.role)
         yield f"{_capital(names.account(role.holder))} becomes {owner}{role.role}{': it ' + duty if duty else ''}.{_holder(role.role, now, names)}"
+    author = None if now is None else now.roles.get(LIMIT_AUTHOR)
+    may_have_author = now is None or (author is not None and author.holder != NO_ACCOUNT)
+    if may_have_author and any(role.role == LIMIT_AUTHOR for role in change.roles):
+        yield (
+            "Unless the current limit author endorses this change, it must still endorse every "
+            f"change of limits for {AUTHOR_NOTICE_MS // DAY_MS} days."
+        )
     if not (change.assets or change.limits or change.tiers or change.roles or limit_sets):
         yield "Nothing changes: this only shows that the governor is active."
 

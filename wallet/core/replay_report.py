@@ -25,7 +25,9 @@ def replay_fields(found: Any, terms: "Terms") -> dict[str, Any]:
     return {
         "payments": found.payments,
         "is_partial": found.is_partial,
-        "not_replayed": found.not_replayed,
+        "not_replayed": [
+            {"measure": each.measure, "payments": each.payments} for each in found.not_replayed
+        ],
         "totals": [
             result(each) | {"payments": each.payments}
             for each in found.totals
@@ -49,7 +51,8 @@ def result_lines(replay: dict[str, Any]) -> Iterator[str]:
     if not replay["payments"]:
         yield "  there were no payments to replay, so the rules are untested"
     elif not replay["totals"]:
-        yield "  no payment would have had a different result"
+        scope = " under the rules that were replayed" * bool(replay["not_replayed"])
+        yield f"  no payment would have had a different result{scope}"
     for each in replay["differences"][:SHOWN_MAX]:
         verb = _VERBS.get(each["after"], each["after"])
         if each["after"] == "HOLD" and each["may_wait"] is False:
@@ -58,8 +61,9 @@ def result_lines(replay: dict[str, Any]) -> Iterator[str]:
         yield f"    {when}  {each['amount']} from {each['payer']}, id {each['id']}: {verb}"
     if (more := sum(each["payments"] for each in replay["totals"]) - SHOWN_MAX) > 0:
         yield f"    and {more:,} more; --json lists up to 200"
-    if replay["not_replayed"]:
-        yield f"  not replayed: rules on {', '.join(replay['not_replayed'])}"
+    for each in replay["not_replayed"]:
+        name, count = each["measure"].replace("_", " "), payment_count(each["payments"])
+        yield f"  not replayed: {name} rules on {count} without a recorded {name} result"
 
 
 def payment_count(count: int) -> str:

@@ -48,20 +48,27 @@ class ReplayDifference(Struct, frozen=True):
     may_wait: bool | None
 
 
+class ReplayOmission(Struct, frozen=True):
+    """The number of payments for which the rows on one measure were left out."""
+
+    measure: str
+    payments: int
+
+
 class LimitReplay(Struct, frozen=True):
     """The unverified result of a replay on the payments that the token may read.
 
     Attributes:
         payments: The number of payments that were replayed.
         is_partial: Whether the service stopped before it had covered the whole period.
-        not_replayed: The measures that the service cannot evaluate, such as fraud scores.
+        not_replayed: The payments without a recorded score, screening or monitoring result.
         totals: The number and sum of the payments, by result.
         differences: The first payments with a different result.
     """
 
     payments: int
     is_partial: bool
-    not_replayed: tuple[str, ...]
+    not_replayed: tuple[ReplayOmission, ...]
     totals: tuple[ReplayTotal, ...]
     differences: tuple[ReplayDifference, ...]
 

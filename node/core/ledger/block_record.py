@@ -49,12 +49,20 @@ class BlockRecord3(BlockRecord2, frozen=True):
     """The encoded transaction of each outcome that follows the block's own."""
 
 
+class BlockRecord4(BlockRecord3, frozen=True):
+    """A stored block that also includes its findings on incoming payments, if it has any."""
+
+    incoming: bytes
+    """The encoded `IncomingBatch`."""
+
+
 _first: Final = msgspec.msgpack.Decoder(BlockRecord).decode
 _second: Final = msgspec.msgpack.Decoder(BlockRecord2).decode
 _third: Final = msgspec.msgpack.Decoder(BlockRecord3).decode
 _BY_FIELD_COUNT: Final[dict[bytes, Callable[[bytes], BlockRecord]]] = {
     b"\x96": _second,
     b"\x97": _third,
+    b"\x98": msgspec.msgpack.Decoder(BlockRecord4).decode,
 }
 
 
@@ -90,7 +98,21 @@ def with_ended(record: BlockRecord, ended: Sequence[bytes]) -> BlockRecord:
     """Return a block's record with the encoded payments that the block ended."""
     findings = record.findings if isinstance(record, BlockRecord2) else ()
     parts = record.header, record.result, record.certificate, record.bodies, record.outcomes
-    return BlockRecord3(*parts, findings, tuple(ended))
+    return with_incoming(BlockRecord3(*parts, findings, tuple(ended)), incoming_in(record))
+
+
+def with_incoming(record: BlockRecord, incoming: bytes) -> BlockRecord:
+    """Return a block's record with its encoded findings on incoming payments, if it has any."""
+    if not incoming:
+        return record
+    findings = record.findings if isinstance(record, BlockRecord2) else ()
+    parts = record.header, record.result, record.certificate, record.bodies, record.outcomes
+    return BlockRecord4(*parts, findings, ended_in(record), incoming)
+
+
+def incoming_in(record: BlockRecord) -> bytes:
+    """Return a block's encoded findings on incoming payments, or empty bytes if none are stored."""
+    return record.incoming if isinstance(record, BlockRecord4) else b""
 
 
 def ended_in(record: BlockRecord) -> tuple[bytes, ...]:

@@ -42,7 +42,12 @@ from tallystick.network.wire.transactions import Payment, Transfer, all_parties
 from tallystick.node.core.events import CheckedBody
 from tallystick.node.core.ledger import pruning_boundary as horizon
 from tallystick.node.core.ledger import schema
-from tallystick.node.core.ledger.block_record import BlockRecord, record_of, with_ended
+from tallystick.node.core.ledger.block_record import (
+    BlockRecord,
+    record_of,
+    with_ended,
+    with_incoming,
+)
 from tallystick.node.core.ledger.certified_state import CertifiedState, rows_and_leaves
 from tallystick.node.core.ledger.final_blocks import FinalBlocks
 from tallystick.node.core.ledger.speculative_state import Layer, LayeredState, descendants_of
@@ -299,6 +304,8 @@ class Ledger:
         )
         if changes.ended and self.state.record(CONTROLS_FROM_KEY) is not None:
             layer.record = with_ended(layer.record, [each.raw for each in changes.ended])
+        if changes.incoming:
+            layer.record = with_incoming(layer.record, changes.incoming)
         pairs[schema.at_height(schema.BLOCK, height)] = _encode(layer.record)
         pairs[schema.at_height(schema.LINK, height)] = link
         pairs[schema.FINAL] = height.to_bytes(8, "big") + link

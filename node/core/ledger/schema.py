@@ -53,6 +53,10 @@ ENDED = b"f"
 """+ digest (32) of a held payment → height (8) and index (4) of its final outcome, block timestamp
 in ms (8).
 """
+CARRIED = b"g"
+"""+ account (20) + id (32) → a `PendingRecord` for a held `Payment` that outlasted the block that
+ordered it. The pruner writes the row, and deletes it with the block that ends the payment.
+"""
 CONSUMED = b"w"
 """+ window start in ms (8) + row number (8) → the concatenated entries that one block consumed in
 that window.

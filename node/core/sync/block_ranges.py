@@ -11,6 +11,7 @@ from typing import Final
 import msgspec
 from msgspec import Raw, Struct
 
+from tallystick.network.proofs.incoming_findings import INCOMING_BATCH
 from tallystick.network.proofs.quorum_certificates import Certificate
 from tallystick.network.wire.blocks import NO_CHANGE, Header, Result
 from tallystick.network.wire.errors import Refused, present
@@ -27,7 +28,7 @@ much as ten payments.
 
 
 class _Stored(Struct, array_like=True, frozen=True):
-    """A `BlockRecord` in either format, with its transactions and outcomes left undecoded."""
+    """A `BlockRecord` in any format, with its transactions and outcomes left undecoded."""
 
     header: Header
     result: Result
@@ -35,6 +36,8 @@ class _Stored(Struct, array_like=True, frozen=True):
     bodies: Raw
     outcomes: Raw
     findings: Raw = Raw(b"\x90")
+    ended: Raw = Raw(b"\x90")
+    incoming: bytes = b""
 
 
 _stored = msgspec.msgpack.Decoder(_Stored).decode
@@ -72,3 +75,27 @@ def run_from(ledger: Ledger, first: int) -> bytes:
     peaks = ledger.blocks.history.peaks(first) if len(blocks) > 1 else b""
     opens = ledger.step_to(found.header.epoch + 1).members if closes else None
     return _encode((ledger.height, (1, blocks, found.certificate, peaks, opens)))
+
+
+def incoming_batches_from(ledger: Ledger, height: int, after: int) -> bytes:
+    """Return an encoded list of encoded `IncomingBatch` values: that of block `height`, and its
+    predecessors above block `after`.
+
+    The list ends early at the size of a block range, or at a batch that this node lacks. Raises
+    `Refused(NOT_FOUND)` if it lacks the first one.
+    """
+    batches: list[bytes] = []
+    size = 0
+    while after < height <= ledger.height and size < RUN_BYTES and len(batches) < RUN_BLOCKS:
+        row = ledger.rows.get(schema.at_height(schema.BLOCK, height))
+        if row is None or not (batch := _stored(row).incoming):
+            break
+        batches.append(batch)
+        size += len(row)
+        height = INCOMING_BATCH.decode_own(batch).previous_height
+    if not batches:
+        raise Refused(
+            RejectReason.NOT_FOUND,
+            f"This node stores no findings on incoming payments for block {height}.",
+        )
+    return _encode(batches)

@@ -10,11 +10,13 @@ from dataclasses import dataclass
 from hashlib import sha256
 
 from msgspec import Raw
+from msgspec.structs import replace
 
 from tallystick.contracts.protocol_levels import LEVEL_KEY, level_in
 from tallystick.contracts.state import Account
 from tallystick.network.proofs.checkpoints import FORMAT, KEPT, CheckpointDocument, note_of
 from tallystick.network.proofs.equivocation_file import EvidenceFile
+from tallystick.network.proofs.hold_records import waiting_codec, waiting_key
 from tallystick.network.proofs.merkle import Tree
 from tallystick.network.proofs.pending_records import PENDING_RECORD, PendingRecord, pending_key
 from tallystick.network.proofs.quorum_certificates import Certificate
@@ -51,7 +53,7 @@ from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.ledger.non_inclusion import Absences, Finish
 from tallystick.node.core.ledger.speculative_state import Layer
 from tallystick.node.core.sync.block_outlines import body_ids_of
-from tallystick.node.core.sync.block_ranges import run_from
+from tallystick.node.core.sync.block_ranges import incoming_batches_from, run_from
 from tallystick.node.core.sync.evidence_store import stored_evidence
 
 BLOCKS_REMEMBERED = 16
@@ -160,12 +162,26 @@ class LedgerReader:
         return self._ledger.state.record(key)
 
     def pending(self, account: bytes, payment_id: bytes, /) -> PendingRecord | None:
-        """Return the record of an instruction that is pending or has recently ended, or None."""
+        """Return the record of an instruction that is pending or has recently ended, or of a held
+        `Payment` that the pruner carried over. Return None if there is neither.
+        """
         payer = self._ledger.account(account)
         if payer is None or not payer.began:
             return None
         value = self.record(pending_key(payer.participant, account, payment_id))
-        return None if value is None else PENDING_RECORD.decode_own(value)
+        value = value or self._ledger.rows.get(schema.CARRIED + account + payment_id)
+        if value is None:
+            return None
+        record = PENDING_RECORD.decode_own(value)
+        # A payment that was carried over from an outline has no bytes, but the state has them.
+        held = (
+            None
+            if record.instruction
+            else self.record(waiting_key(payer.participant, record.digest))
+        )
+        if held is None:
+            return record
+        return replace(record, instruction=waiting_codec(held).decode_own(held).payment)
 
     def proven(self, key: bytes, /) -> ProvenRecord:
         """Return the ledger state entry stored under `key` with a Merkle proof, or a proof that
@@ -197,7 +213,7 @@ class LedgerReader:
         """
         state = self._ledger.state
         place = state.place_of(account + payment_id)
-        if place is None:  # the instruction's first block may have been pruned before it ended
+        if place is None:  # the payment's first block may have been pruned before it ended
             record = self.pending(account, payment_id)
             ended = None if record is None else state.place_ended(record.digest)
             return Location(Height(ended[0]), ended[1], record.digest) if record and ended else None
@@ -253,7 +269,8 @@ class LedgerReader:
     def _from_elsewhere(self, outcome: Outcome) -> bytes:
         """Return the transaction of an outcome whose block does not store it, or empty bytes.
 
-        A pending instruction is in the state. Otherwise the block that ordered it may have it.
+        A pending or carried-over payment has a record. Otherwise the block that ordered it may
+        have it.
         """
         pending = self.pending(outcome.account, outcome.id)
         if pending is not None and body_id(pending.instruction) == outcome.body_id:
@@ -309,6 +326,12 @@ class LedgerReader:
         The result is an encoded `GivenRun`.
         """
         return run_from(self._ledger, first)
+
+    def incoming_batches(self, height: int, after: int, /) -> bytes:
+        """Return the encoded findings on incoming payments of block `height`, and of the blocks
+        between `after` and it, newest first.
+        """
+        return incoming_batches_from(self._ledger, height, after)
 
     def checkpoint(self, height: int | None, /) -> tuple[CheckpointDocument, Note]:
         """Return the quorum-signed ledger checkpoint at the given height, or the latest one if no

@@ -12,7 +12,7 @@ from tallystick.contracts.aml.rules.per_payment import R01, R02
 from tallystick.contracts.aml.rules.rolling_total import R04
 from tallystick.network.proofs.aml_findings import DAY_S, DECISIONS, SHOWN_FINDINGS
 from tallystick.network.proofs.business_calendar import CALENDAR_RECORD, calendar_key
-from tallystick.network.proofs.control_records import CONTROLS, CONTROLS_RECORD
+from tallystick.network.proofs.incoming_findings import INCOMING_BATCH
 from tallystick.network.proofs.postings import postings_of, was_queued
 from tallystick.network.proofs.quorum_certificates import Certificate
 from tallystick.network.proofs.receipts import OUTCOME, Cause, Outcome, Outcome2, Status
@@ -187,15 +187,13 @@ class _Block:
                         yield self._finding(*about, new.rule, new.window_s, values)
 
     def payee_findings(self) -> Iterator[Row]:
-        """Yield the findings that this block added to payees' controls records."""
-        records = self._layer.changes.records
-        for key in sorted(key for key in records if key.startswith(CONTROLS)):
-            value, account = records[key], key.removeprefix(CONTROLS)[:20]
-            for each in () if value is None else CONTROLS_RECORD.decode_own(value).incoming:
-                if each.height == self._height:
-                    about = each.payment, account, "payee"
-                    values = each.outcome, each.observed, each.threshold
-                    yield self._finding(*about, each.rule, each.window_s, values)
+        """Yield the findings that this block appended to the log of incoming payments."""
+        batch = self._layer.changes.incoming
+        for credit in INCOMING_BATCH.decode_own(batch).credits if batch else ():
+            for each in credit.results:
+                about = credit.payment, credit.account, "payee"
+                values = each.outcome, each.observed, each.threshold
+                yield self._finding(*about, each.rule, each.window_s, values)
 
     def _finding(
         self,

@@ -22,7 +22,14 @@ from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.ids import Height, NodeId
 from tallystick.network.wire.transactions.codec import body_id
 from tallystick.node.core.ledger import schema
-from tallystick.node.core.ledger.block_record import BlockRecord, are_ended_by, ended_in, with_ended
+from tallystick.node.core.ledger.block_record import (
+    BlockRecord,
+    are_ended_by,
+    ended_in,
+    incoming_in,
+    with_ended,
+    with_incoming,
+)
 from tallystick.node.core.ledger.pruning_boundary import Horizon, first_of, whole_from
 from tallystick.node.core.messages import Blocks, BlocksRequest, CatchUpMessage, Outlines
 from tallystick.node.core.ports import Pairs, Store
@@ -183,6 +190,8 @@ def _filled(record: BlockRecord, find: Find) -> BlockRecord:
             record = replace(record, bodies=copy.bodies)
         if (ended := ended_in(copy)) and not ended_in(record) and are_ended_by(ended, record):
             record = with_ended(record, ended)
+        # Readers verify these findings against their hash-linked log.
+        record = record if incoming_in(record) else with_incoming(record, incoming_in(copy))
         if _is_complete(record):
             break
     return record

@@ -1,13 +1,13 @@
 """Moves old blocks from the ledger into an archive.
 
-A block can be pruned when all of these conditions hold:
+A block can be pruned when both of these conditions hold:
 
 - Its ids are no longer reserved (`contracts.deadlines`), so no decision can depend on it.
 - There is a checkpoint above it.
-- Its held payments of the kind `Payment`, which end by their deadline, ended long enough ago.
 
-An instruction never delays pruning. Its state record proves it while it is pending, and the block
-that ends it stores its bytes.
+A pending payment never delays pruning. An instruction is found through its state record. A held
+`Payment` is found only through its id's row, and normally ends long before that row is pruned.
+After an outage it may not, so the pruner carries it over in a row of its own (`schema.CARRIED`).
 
 The block is deleted together with its used-id rows, leaving the pruning boundary
 (`node.core.ledger.pruning_boundary`) and the state. An expiry window's entries are deleted once all
@@ -28,10 +28,11 @@ from tallystick.contracts import reserved_since_ms
 from tallystick.contracts.replay_protection import TAKES_NO_ID
 from tallystick.network.proofs.expiry_windows import WINDOWS_KEY, WINDOWS_MARK, window_start
 from tallystick.network.proofs.merkle import root_of
+from tallystick.network.proofs.pending_records import PENDING_RECORD, PendingRecord, PendingState
 from tallystick.network.proofs.receipts import OUTCOME, Cause, Outcome
 from tallystick.network.wire.errors import OperationalError, present
 from tallystick.network.wire.genesis import Genesis
-from tallystick.network.wire.transactions import Instruction
+from tallystick.network.wire.transactions import NO_ACCOUNT, Payment
 from tallystick.network.wire.transactions.codec import NUMBER_OF
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.block_record import BlockRecord
@@ -59,6 +60,7 @@ WINDOW_STEPS: Final = 16
 one segment.
 """
 
+_PAYMENT: Final = NUMBER_OF[Payment]
 _encode = msgspec.msgpack.Encoder().encode
 _outcome = OUTCOME.decode_own
 """Decodes an outcome without the canonical encoding check, which was done when the block was
@@ -125,7 +127,7 @@ def next_prunable_range(
     horizon = horizon_of(store)
     rows = [] if horizon is None else [(schema.HORIZON, HORIZON.encode(horizon))]
     first = at = first_of(store)
-    leaving = _DeletionSteps(store, horizon, may_be_retaken)
+    leaving = _DeletionSteps(store, horizon, may_be_retaken, ended_ms)
     times_ms: list[int] = []
     size = 0
     while at <= height and size < SEGMENT_BYTES:
@@ -138,8 +140,6 @@ def next_prunable_range(
                 "`tallystick ledger repair`"
             )
         outcomes = [_outcome(encoded) for encoded in record.outcomes]
-        if not _all_ended_before(store, outcomes, ended_ms):
-            break
         value = _encode(record)
         rows.append((schema.at_height(schema.BLOCK, at), value))
         leaving.add(record, outcomes)
@@ -217,8 +217,15 @@ class _DeletionSteps:
     """
 
     def __init__(
-        self, store: Store, horizon: Horizon | None, may_be_retaken: Callable[[int], bool]
+        self,
+        store: Store,
+        horizon: Horizon | None,
+        may_be_retaken: Callable[[int], bool],
+        ended_ms: int,
     ) -> None:
+        """Start at `horizon`. Carry over the held payments that did not end before `ended_ms`."""
+        self._ended_ms = ended_ms
+        self._carried: Pairs = {}
         self._store = store
         self._may_be_retaken = may_be_retaken
         self._horizon = horizon
@@ -235,6 +242,7 @@ class _DeletionSteps:
         height = record.header.height
         self._links.append(_link(self._store, height))
         self._pairs.update(dict.fromkeys(self._rows_of(record, outcomes)))
+        self._carry_over(record, outcomes)
         self._last = record
         if len(self._pairs) >= STEP_ROWS:
             self._end_step()
@@ -271,6 +279,34 @@ class _DeletionSteps:
             if ours or self._took(key, height):
                 yield key
 
+    def _carry_over(self, record: BlockRecord, outcomes: Sequence[Outcome]) -> None:
+        """Keep the block's held payments that their payers may still look up, and delete the rows
+        of those that the block ended.
+        """
+        for outcome in [each for each in outcomes if each.kind == _PAYMENT]:
+            key = schema.CARRIED + outcome.account + outcome.id
+            if outcome.cause != Cause.TRANSACTION:
+                stored = self._carried[key] if key in self._carried else self._store.get(key)
+                # A later payment can have reused the id.
+                if stored and PENDING_RECORD.decode_own(stored).digest == outcome.digest:
+                    self._pairs[key] = self._carried[key] = None
+            elif not (
+                outcome.final or _has_ended_before(self._store, outcome.digest, self._ended_ms)
+            ):
+                held = PendingRecord(
+                    format=1,
+                    state=int(PendingState.REVIEW),
+                    digest=outcome.digest,
+                    reserved=(),
+                    instruction=record.bodies[outcome.index],
+                    until_ms=0,
+                    due=(0, 0),
+                    height=outcome.height,
+                    capturer=NO_ACCOUNT,
+                    reason=outcome.reason,
+                )
+                self._pairs[key] = self._carried[key] = PENDING_RECORD.encode(held)
+
     def _took(self, key: bytes, height: int) -> bool:
         """Return whether the index entry for a payment id still points to the block being pruned. A
         later block may have reused the id.
@@ -294,17 +330,9 @@ def _until_ms(store: Store, genesis: Genesis, final: int, keep_ms: int) -> int:
     return min(reserved_since_ms(time_ms, genesis.parameters), time_ms - keep_ms)
 
 
-def _all_ended_before(store: Store, outcomes: Sequence[Outcome], time_ms: int) -> bool:
-    """Return whether every payment that a block held for manual review was resolved before
-    `time_ms`. Otherwise the block cannot be pruned yet.
-
-    Only the index entry for its id leads to a `Payment`'s final receipt, and that entry is pruned
-    with the block that ordered it. After a long outage, that block can be old while the payment is
-    still held. An instruction is found through its state record instead.
-    """
-    held = (each for each in outcomes if not each.final and each.kind != NUMBER_OF[Instruction])
-    ends = (store.get(schema.ENDED + each.digest) for each in held)
-    return all(end is not None and schema.place_in(end, 0)[2] < time_ms for end in ends)
+def _has_ended_before(store: Store, digest: bytes, time_ms: int) -> bool:
+    end = store.get(schema.ENDED + digest)
+    return end is not None and schema.place_in(end, 0)[2] < time_ms
 
 
 def _block(store: Store, height: int) -> BlockRecord:

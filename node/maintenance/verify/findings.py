@@ -30,6 +30,7 @@ TABLES: Final = {
     schema.TAKEN: "taken",
     schema.REJECTED: "refused",
     schema.ENDED: "ended",
+    schema.CARRIED: "carried",
     schema.CONSUMED: "windows",
     schema.BLOCK: "blocks",
     schema.LINK: "links",

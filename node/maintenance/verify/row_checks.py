@@ -43,7 +43,7 @@ from tallystick.network.proofs.queue_records import NETTING, NETTING_RECORD, QUE
 from tallystick.network.proofs.receipts import EPOCH_STEP
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.genesis import EngineName
-from tallystick.network.wire.transactions.codec import body_id
+from tallystick.network.wire.transactions.codec import body_id, decode
 from tallystick.network.wire.vote_signing import batch_digest
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.accounts import decode_row
@@ -131,6 +131,15 @@ def _place(key: bytes, value: bytes, engine: EngineName) -> Fault:
     return None if (len(key), len(value)) == (33, 20) else "has the wrong length for its table"
 
 
+def _carried(key: bytes, value: bytes, engine: EngineName) -> Fault:
+    raw = PENDING_RECORD.decode(value).instruction
+    if len(key) != 53:
+        return "has the wrong length for its table"
+    payment = decode(raw) if raw else None
+    is_own = payment is None or payment.account + payment.id == key[1:]
+    return None if is_own else "contains a payment of another account or id"
+
+
 def _consumed(key: bytes, value: bytes, engine: EngineName) -> Fault:
     whole = len(key) == 17 and value and len(value) % ENTRY_BYTES == 0
     return None if whole else "has the wrong length for its table"
@@ -194,6 +203,7 @@ _CHECKS: dict[bytes, Callable[[bytes, bytes, EngineName], Fault]] = {
     schema.TAKEN: _taken,
     schema.REJECTED: _place,
     schema.ENDED: _place,
+    schema.CARRIED: _carried,
     schema.CONSUMED: _consumed,
     schema.BLOCK: _block,
     schema.LINK: _link,

@@ -111,6 +111,35 @@ class Restrictions(Model):
     as_of: AsOf
 
 
+class IncomingFinding(Model):
+    """A limit row of a payee that reported or rejected a payment."""
+
+    height: int
+    time_ms: int
+    participant: int
+    bank: str
+    account: Hex
+    """The payee."""
+    digest: Hex
+    place: PlaceText | None
+    """The position of the settled payment; null if it was rejected."""
+    asset: str
+    exponent: int
+    amount_minor: Minor
+    finding: Finding
+
+
+class IncomingFindings(Model):
+    """One page of findings on incoming payments, newest first."""
+
+    findings: list[IncomingFinding]
+    next: PlaceText | None
+    """Pass this as `before` to get the next page; null on the last page."""
+    complete_through: int
+    """Every finding up to this block is listed. Later ones may still be missing."""
+    as_of: AsOf
+
+
 class Customer(Model):
     """The customer that an account belongs to."""
 
@@ -160,6 +189,13 @@ class LimitReplayDifference(Model):
     """The finding under the proposed rows or, if they allow the payment, under today's."""
 
 
+class LimitReplayOmission(Model):
+    """The payments for which the proposed rows on one measure were left out."""
+
+    measure: str
+    payments: int
+
+
 class LimitReplay(Model):
     """How a change of limit rows would have affected past payments."""
 
@@ -168,8 +204,8 @@ class LimitReplay(Model):
     is_partial: bool
     """True if the period had too many payments, so that the replay begins later."""
     payments: int
-    not_replayed: list[str]
-    """The change's measures that need an attestation. Their rows were left out."""
+    not_replayed: list[LimitReplayOmission]
+    """The payments without a recorded score, screening or monitoring result, by measure."""
     totals: list[LimitReplayTotal]
     differences: list[LimitReplayDifference]
     """The first 200 payments that `totals` counts."""

@@ -31,6 +31,7 @@ from tallystick.services.books.api.table_export import EXPORTS
 from tallystick.services.books.cursor import parse_place
 from tallystick.services.books.queries import limit_rows, restrictions
 from tallystick.services.books.queries.customers import customer_of
+from tallystick.services.books.queries.incoming_findings import incoming_findings
 from tallystick.services.books.queries.limit_findings import finding_document, flag_names
 from tallystick.services.books.queries.limit_replay import Difference, replay_change
 from tallystick.services.books.queries.name_lookup import require_readable_account
@@ -58,6 +59,14 @@ _PAGE: Final = (
     *_HEIGHT,
 )
 _SETS: Final = (("asset", "An asset code, such as USD."), *_PAGE)
+
+_FINDINGS: Final = (
+    ("account", "Return only the findings on payments to this account."),
+    ("bank", "Return only the findings at the bank with this number."),
+    ("before", "The `next` value of the previous page."),
+    _SETS[0],
+    *_PAGE[3:],
+)
 
 CONTROL_ROUTES: Final = (
     Route(
@@ -122,6 +131,16 @@ CONTROL_ROUTES: Final = (
         refusals=_REFUSALS,
     ),
     Route(
+        "incoming_findings",
+        "GET",
+        "/v1/incoming-findings",
+        _BANKS,
+        "List the incoming payments that a payee's limit row reported or rejected.",
+        schemas.IncomingFindings,
+        query=_FINDINGS,
+        refusals=_REFUSALS,
+    ),
+    Route(
         "customer",
         "GET",
         "/v1/accounts/{account}/customer",
@@ -143,19 +162,43 @@ def _listing(
     """Return a handler that responds with one page of a query's results, under `field`."""
 
     async def handle(request: web.Request) -> web.Response:
-        query = query_of(request, frozenset(name for name, _ in parameters))
-        wanted = ControlQuery(
-            account=account_from(query["account"], "account") if "account" in query else None,
-            bank=number_from(query["bank"], "bank") if "bank" in query else None,
-            asset=query["asset"].upper() if "asset" in query else None,
-            before=parse_place(query["before"]) if "before" in query else None,
-            limit=number_from(query.get("limit", "50"), "limit"),
-        )
-        page = await ask(request, find, viewer_in(request), wanted)
+        page = await ask(request, find, viewer_in(request), _wanted(request, parameters))
         document = {field: list(map(document_of, page.lines)), "next": place_of(page.next)}
         return etag_response(request, document, page.as_of)
 
     return handle
+
+
+def _wanted(request: web.Request, parameters: tuple[tuple[str, str], ...]) -> ControlQuery:
+    query = query_of(request, frozenset(name for name, _ in parameters))
+    return ControlQuery(
+        account=account_from(query["account"], "account") if "account" in query else None,
+        bank=number_from(query["bank"], "bank") if "bank" in query else None,
+        asset=query["asset"].upper() if "asset" in query else None,
+        before=parse_place(query["before"]) if "before" in query else None,
+        limit=number_from(query.get("limit", "50"), "limit"),
+    )
+
+
+async def _incoming(request: web.Request) -> web.Response:
+    page = await ask(request, incoming_findings, viewer_in(request), _wanted(request, _FINDINGS))
+    findings = [
+        {
+            "height": each.height,
+            "time_ms": each.time_ms,
+            "participant": each.participant,
+            "bank": each.bank,
+            "account": each.account.hex(),
+            "digest": each.digest.hex(),
+            "place": place_of(each.place),
+            **_asset(each.asset),
+            "amount_minor": str(each.amount_minor),
+            "finding": finding_document(each.finding),
+        }
+        for each in page.lines
+    ]
+    paging = {"next": place_of(page.next), "complete_through": page.complete_through}
+    return etag_response(request, {"findings": findings, **paging}, page.as_of)
 
 
 async def _customer(request: web.Request) -> web.Response:
@@ -184,7 +227,7 @@ async def _replay(request: web.Request) -> web.Response:
         "last_height": found.last_height,
         "is_partial": found.is_partial,
         "payments": found.payments,
-        "not_replayed": found.not_replayed,
+        "not_replayed": [{"measure": name, "payments": n} for name, n in found.not_replayed],
         "totals": [
             {
                 **_asset(each.asset),
@@ -310,5 +353,6 @@ CONTROL_HANDLERS: Final[Mapping[str, Handler]] = {
     "restriction_changes": _listing(
         restrictions.restriction_history, _PAGE, "restrictions", _restriction
     ),
+    "incoming_findings": _incoming,
     "customer": _customer,
 }

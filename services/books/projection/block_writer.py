@@ -124,6 +124,7 @@ def _write(connection: Connection, carried: WriterCache, blocks: Sequence[Block]
     insert_rows(connection, tables.entries, sheet.entries)
     write_pending(connection, tables, sheet.pending)
     write_controls(connection, tables, sheet.controls)
+    insert_rows(connection, tables.controls.attestations, sheet.attestations)
     write_queues(connection, tables.queues.queued, sheet.queues)
     write_calendars(connection, tables.queues, sheet.calendars)
     insert_rows(

@@ -22,11 +22,13 @@ from tallystick.contracts.aml.restriction_changes import (
     seizure_grounds,
 )
 from tallystick.contracts.aml.rule_outcome import REJECT
+from tallystick.contracts.attestations import assessment_in
 from tallystick.contracts.authorization import ROOT_SERIAL
 from tallystick.network.proofs.control_records import Restriction
-from tallystick.network.proofs.governance_records import SETTLEMENT_ACCOUNT
+from tallystick.network.proofs.governance_records import SCORE_MAX, SETTLEMENT_ACCOUNT
 from tallystick.network.wire.transactions import (
     NO_ACCOUNT,
+    Attest,
     ChangePolicy,
     LinkCustomer,
     Restrict,
@@ -34,11 +36,11 @@ from tallystick.network.wire.transactions import (
     Transaction,
 )
 from tallystick.network.wire.transactions.codec import kind_of
-from tallystick.network.wire.transactions.controls import LimitRow
+from tallystick.network.wire.transactions.controls import NOT_ASSESSED, LimitRow
 from tallystick.services.books.cursor import INDEX_BITS
 from tallystick.services.books.projection.bulk_insert import insert_rows
 from tallystick.services.books.projection.decoded_transactions import RawFinding
-from tallystick.services.books.tables import Tables
+from tallystick.services.books.tables import Tables, id_ends
 
 decode_rows: Final = msgspec.msgpack.Decoder(tuple[LimitRow, ...]).decode
 """Decodes the columns `limit_rows` and `rows_before`."""
@@ -69,6 +71,15 @@ def screening_sources(findings: Iterable[RawFinding]) -> frozenset[int]:
     rejecting = (f for f in findings if f.outcome == REJECT and f.observed_minor != MISSING)
     rules = filter(None, (row_rule(each.rule) for each in rejecting))
     return frozenset(rule.source for rule in rules if rule.measure.blocks_amount)
+
+
+def attestation_rows(at: int, attest: Attest) -> list[tuple[object, ...]]:
+    """Return the row of a settled attestation, or no row if no limit row can read it."""
+    said = assessment_in(attest.subject, attest.value)
+    if said == NOT_ASSESSED:
+        return []
+    score = None if said.score is None else min(said.score, SCORE_MAX)
+    return [(at, *id_ends([attest.id]), attest.account, attest.valid_until_ms, score, *said[1:])]
 
 
 def write_controls(connection: Connection, tables: Tables, events: Sequence[ControlEvent]) -> None:

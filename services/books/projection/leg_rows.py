@@ -17,6 +17,7 @@ from tallystick.network.proofs.receipts import INTERIM, OUTCOME, Outcome, Status
 from tallystick.network.wire.errors import present
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import (
+    Attest,
     Change,
     ChangePolicy,
     Decide,
@@ -39,6 +40,7 @@ from tallystick.services.books.projection.calendars import CalendarChange
 from tallystick.services.books.projection.controls import (
     ControlEvent,
     ScreeningHit,
+    attestation_rows,
     screening_sources,
 )
 from tallystick.services.books.projection.decoded_transactions import (
@@ -245,6 +247,8 @@ class BlockRows:
                 self.carried.existing[founded.code] = self.carried.codes[founded.code]
         if isinstance(transaction, ChangePolicy | LinkCustomer | Restrict | Seize):
             self.sheet.controls.append(ControlEvent(at, transaction))
+        if isinstance(transaction, Attest):
+            self.sheet.attestations += attestation_rows(at, transaction)
         if isinstance(transaction, ManageQueue):
             self.sheet.queues.moves.append((at, transaction))
         if isinstance(transaction, SetCalendar | ExtendDay):

@@ -42,6 +42,7 @@ class RowBatch:
     """(account, asset, position, number) of each entry that completes a chunk."""
     pending: PendingRows = field(default_factory=PendingRows)
     controls: list[ControlEvent] = field(default_factory=list)
+    attestations: list[Row] = field(default_factory=list)
     queues: QueueRows = field(default_factory=QueueRows)
     calendars: list[CalendarChange] = field(default_factory=list)
     moves: list[Move | NettingPass] = field(default_factory=list)

@@ -13,7 +13,6 @@ from tallystick.contracts.aml.explanations import (
 )
 from tallystick.contracts.aml.measures import MEASURES, row_rule
 from tallystick.network.proofs.aml_findings import DECISIONS, Finding2, Unit
-from tallystick.network.proofs.control_records import IncomingFinding
 from tallystick.network.wire.transactions.controls import LimitRow, RestrictionFlag
 from tallystick.services.books.queries.rejection_advice import money
 from tallystick.services.books.view_models import Asset
@@ -49,7 +48,7 @@ def amount_text(asset: Asset | None) -> AmountText:
     return lambda minor: f"{money(minor, asset.exponent)} {asset.code}"
 
 
-def describe_limit_finding(finding: Finding2 | IncomingFinding, asset: Asset | None) -> str:
+def describe_limit_finding(finding: Finding2, asset: Asset | None) -> str:
     """Describe a finding and its result in one sentence."""
     return explain_control(finding, amount_text(asset)) or "A rule of a later release applied."
 

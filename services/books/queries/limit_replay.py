@@ -15,6 +15,7 @@ from sqlalchemy import or_, select
 
 from tallystick.contracts.aml.controls import Credit
 from tallystick.contracts.aml.measures import MEASURES, row_fault, row_rule
+from tallystick.contracts.aml.profile import MISSING
 from tallystick.contracts.aml.rule_outcome import HOLD
 from tallystick.contracts.aml.what_if import PastPayment, RowResult, RowSimulation
 from tallystick.network.proofs.receipts import INTERIM, Cause, Status
@@ -42,6 +43,7 @@ from tallystick.services.books.queries.name_lookup import (
     assets,
     participant_of,
 )
+from tallystick.services.books.queries.past_assessments import PastAssessments
 from tallystick.services.books.queries.periods import height_at
 from tallystick.services.books.queries.reserved_funds import reserved_at
 from tallystick.services.books.queries.running_totals import running_totals_at
@@ -93,8 +95,10 @@ class Replay:
     is_partial: bool
     """Whether the period had too many payments, so that the replay begins later."""
     payments: int
-    not_replayed: tuple[str, ...]
-    """The names of the change's measures that need an attestation."""
+    not_replayed: tuple[tuple[str, int], ...]
+    """The name of each measure whose proposed rows were left out for lack of a recorded result,
+    with the number of payments.
+    """
     totals: tuple[ReplayTotal, ...]
     differences: tuple[Difference, ...]
     stopped: Counter[int]
@@ -122,21 +126,20 @@ def replay_change(
     codes = assets(look, numbers)
     first = first or height_at(look, look.as_of.time_ms - days * 86_400_000) + 1
     rows, begin = _past_rows(look, viewer, numbers, first)
-    ledger = _PastLedger(look, viewer, rows, codes, bank)
     current = list(current_sets(look, viewer, [each.code for each in codes.values()]))
     proposed = [*current, *((bank, each) for each in change.limit_sets)]
+    is_attested = any(MEASURES[row.measure].attested for _, each in proposed for row in each.rows)
+    assessments = PastAssessments(look, rows if is_attested else ())
+    ledger = _PastLedger(look, viewer, rows, codes, bank)
     before, after = (
         RowSimulation(each, ledger.accounts, ledger.customers) for each in (current, proposed)
     )
-    counts, sums, listed, replayed = (
-        Counter[tuple[int, int, int]](),
-        Counter[tuple[int, int, int]](),
-        list[Any](),
-        0,
-    )
-    stopped, passed = Counter[int](), Counter[int]()
-    for row, payment in ledger.payments():
+    counts, sums = Counter[tuple[int, int, int]](), Counter[tuple[int, int, int]]()
+    listed, replayed = list[Any](), 0
+    stopped, passed, skipped = Counter[int](), Counter[int](), Counter[str]()
+    for row, payment in ledger.payments(assessments):
         old, new, replayed = before.apply(payment), after.apply(payment), replayed + 1
+        skipped.update(new.skipped)
         if old.action != new.action:
             minor = sum(leg.amount_minor for leg in payment.sent or payment.received)
             counts[row.asset, old.action, new.action] += 1
@@ -144,13 +147,12 @@ def replay_change(
             listed += [(row, minor, old, new)] if len(listed) < LISTED_MAX else []
         if (old.action >= HOLD) != (new.action >= HOLD):
             (stopped if new.action >= HOLD else passed)[row.time_ms // 60_000] += 1
-    measures = {MEASURES[row.measure] for each in change.limit_sets for row in each.rows}
     return Replay(
         first_height=begin,
         last_height=look.as_of.height,
         is_partial=begin > first,
         payments=replayed,
-        not_replayed=tuple(sorted(each.name for each in measures if each.attested)),
+        not_replayed=tuple(sorted(skipped.items())),
         totals=tuple(
             ReplayTotal(codes[key[0]], *key[1:], counts[key], sums[key]) for key in sorted(counts)
         ),
@@ -211,13 +213,17 @@ def _past_rows(
     )
     first = first if beyond is None else place_at(beyond).height + 1
     interim = payments.status.in_([int(each) for each in INTERIM])
-    wanted = payment_range(look, (), ()).found.where(
-        payments.position.between(first_position_in(first), end),
-        payments.kind.in_((ISSUE, TRANSFER, PAYMENT, INSTRUCTION)),
-        payments.asset.in_(sorted(numbers)),
-        or_(settled(look), interim, payments.reason.in_(_STOPPED)),
-        is_known(look.tables.payments),
-        *visibility_conditions(look, viewer),
+    wanted = (
+        payment_range(look, (), ())
+        .found.add_columns(payments.digest_end)
+        .where(
+            payments.position.between(first_position_in(first), end),
+            payments.kind.in_((ISSUE, TRANSFER, PAYMENT, INSTRUCTION)),
+            payments.asset.in_(sorted(numbers)),
+            or_(settled(look), interim, payments.reason.in_(_STOPPED)),
+            is_known(look.tables.payments),
+            *visibility_conditions(look, viewer),
+        )
     )
     rows = look.connection.execute(
         wanted.order_by(payments.position.desc()).limit(REPLAYED_MAX + 1)
@@ -276,7 +282,7 @@ class _PastLedger:
                     )
                     self.customers |= {each.account: each.customer} if each.customer else {}
 
-    def payments(self) -> Iterator[tuple[Any, PastPayment]]:
+    def payments(self, assessments: PastAssessments) -> Iterator[tuple[Any, PastPayment]]:
         """Yield each payment in one asset, with the row of its first leg."""
         for position, outcome in groupby(self._rows, key=lambda row: row.position):
             self._position = position
@@ -296,11 +302,12 @@ class _PastLedger:
                     for leg in legs
                     if leg.creditor in self.accounts and first.status not in INTERIM
                 ]
+                past = PastPayment(first.time_ms, sent, received, _may_wait(first) is not False)
+                if sent:
+                    assessed = assessments.of(first, self.accounts[payer].participant)
+                    past = past._replace(assessments=assessed, unanswered=_unanswered(rows))
                 if sent or received:
-                    yield (
-                        first,
-                        PastPayment(first.time_ms, sent, received, _may_wait(first) is not False),
-                    )
+                    yield first, past
 
     def _holdings(self, name: bytes, code: str) -> int:
         """Return an account's available and reserved funds before the current payment."""
@@ -314,10 +321,17 @@ class _PastLedger:
 
 
 def _stopped_by_rows(row: Any) -> bool:
-    """Return whether only replayable rows of the payer stopped a payment, so it might now pass."""
+    """Return whether only the payer's limit rows stopped a payment, so it might now pass."""
     findings = () if row.findings is None else limit_findings(row.findings)
     rules = [row_rule(each.rule) for each in findings if each.outcome >= HOLD]
-    return bool(rules) and all(rule is not None and not rule.measure.attested for rule in rules)
+    return bool(rules) and all(rule is not None for rule in rules)
+
+
+def _unanswered(legs: Sequence[Any]) -> frozenset[int]:
+    """Return the measures that a payment's findings show were required but not attested."""
+    findings = (each for row in legs if row.findings for each in limit_findings(row.findings))
+    rules = filter(None, (row_rule(each.rule) for each in findings if each.observed == MISSING))
+    return frozenset(rule.measure.number for rule in rules if rule.measure.attested)
 
 
 def _may_wait(row: Any) -> bool | None:

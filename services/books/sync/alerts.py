@@ -17,7 +17,7 @@ class BooksAlertKind(StrEnum):
     TWO_BLOCKS = "two-blocks"
     """The validators certified two different blocks at one height. Indexing has stopped."""
     HISTORY_GONE = "history-gone"
-    """No node has the next blocks that must be indexed."""
+    """No node has the next blocks that must be indexed, or some findings on incoming payments."""
     PEOPLE_KEYS = "people-keys"
     """The store and the key database do not match."""
 

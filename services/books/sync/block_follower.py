@@ -45,6 +45,7 @@ from tallystick.services.books.sync.alerts import (
     resolve_alert,
 )
 from tallystick.services.books.sync.block_verifier import BlockRangeVerifier, DivergentHistory
+from tallystick.services.books.sync.incoming_collector import IncomingCollector
 from tallystick.services.books.sync.node_client import NodeConnections, open_network
 from tallystick.services.books.sync.node_monitor import HttpStatuses, NodeMonitor
 from tallystick.services.books.sync.node_selection import (
@@ -117,9 +118,15 @@ async def follow(config: BooksConfig, database: Database, stop: asyncio.Event) -
         follower = BlockFollower(network.genesis, NodeSelector(lines.nodes), database)
         comparing = BalanceReconciler(Books(database, network.genesis), lines)
         proofs = ProofCollector(database, lines)
+        incoming = IncomingCollector(database, lines)
         watching = NodeMonitor(database, statuses)
         await _until_one_ends(
-            stop.wait(), follower.run(), comparing.run(), proofs.run(), watching.run()
+            stop.wait(),
+            follower.run(),
+            comparing.run(),
+            proofs.run(),
+            incoming.run(),
+            watching.run(),
         )
     finally:
         await lines.close()

@@ -13,6 +13,11 @@ import msgspec
 from msgspec import Struct
 
 from tallystick.network.proofs.block_range import GivenRun
+from tallystick.network.proofs.incoming_findings import (
+    INCOMING_HEAD,
+    INCOMING_HEAD_KEY,
+    IncomingHead,
+)
 from tallystick.network.proofs.state_records import ProvenRecord
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.ids import AccountId
@@ -34,6 +39,7 @@ link.
 TOKEN_BYTES_MAX: Final = 16 * 1024
 
 _PATIENCE: Final = Timeouts(answer_s=ANSWER_S)
+_batches = msgspec.msgpack.Decoder(list[bytes]).decode
 _given = msgspec.msgpack.Decoder(GivenRun).decode
 
 
@@ -125,6 +131,31 @@ class NodeConnections:
             return await self._reader.record(f"account/{account.hex()}")
         except WalletError as error:
             raise NoAnswer(error.sentence) from None
+
+    @property
+    def names(self) -> Sequence[str]:
+        """The names of the nodes, in the configured order."""
+        return [entry.name for entry in self._entries]
+
+    async def incoming_head(self) -> tuple[IncomingHead | None, int]:
+        """See `IncomingSource.incoming_head`."""
+        try:
+            proven = await self._reader.record(INCOMING_HEAD_KEY.decode())
+        except WalletError as error:
+            raise NoAnswer(error.sentence) from None
+        head = None if proven.value is None else INCOMING_HEAD.decode(proven.value)
+        return head, proven.block.header.height
+
+    async def incoming_batches(self, name: str, height: int, after: int) -> Sequence[bytes]:
+        """See `IncomingSource.incoming_batches`."""
+        path = f"/v1/incoming-findings?height={height}&after={after}"
+        try:
+            answer = await self._endpoints.call(self._endpoint(name), "GET", path)
+            if answer.status != 200:
+                raise NoAnswer(f"{name}: HTTP {answer.status}")
+            return _batches(answer.body)
+        except (Silent, msgspec.DecodeError) as error:
+            raise NoAnswer(f"{name}: {error}") from None
 
     async def blocks(self, name: str, first: int, wait_ms: int) -> GivenRun:
         """Fetch blocks from the named node. See `Node.blocks`."""

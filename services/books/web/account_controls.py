@@ -11,22 +11,19 @@ from aiohttp import web
 
 from tallystick.contracts.aml.explanations import restrictions_text
 from tallystick.contracts.aml.measures import MEASURES
-from tallystick.network.proofs.aml_findings import DECISIONS
-from tallystick.network.proofs.control_records import IncomingFinding
 from tallystick.network.proofs.payment_details import parse_account
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.controls import LimitRow, Period, RestrictionFlag
 from tallystick.services.books.api.dependencies import ask
-from tallystick.services.books.node_limits import AccountUsage, IncomingResult, RowUsage
+from tallystick.services.books.node_limits import AccountUsage, RowUsage
 from tallystick.services.books.queries.blocked_amounts import blocked_amounts
 from tallystick.services.books.queries.customers import Customer, customer_of
 from tallystick.services.books.queries.filters import LIMIT_MAX
-from tallystick.services.books.queries.limit_findings import describe_limit_finding
+from tallystick.services.books.queries.incoming_findings import IncomingPage, incoming_findings
 from tallystick.services.books.queries.limit_rows import KnownLimitSet, limit_sets_in_force
 from tallystick.services.books.queries.name_lookup import (
-    assets_by_code,
     parties,
     require_readable_account,
 )
@@ -68,6 +65,7 @@ class AccountControls:
     uncleared: frozenset[bytes]
     """The references of the amounts that must be decided in a case, and not lifted here."""
     history: Page[KnownRestriction]
+    incoming: IncomingPage
 
 
 async def show(visit: PageRequest) -> web.StreamResponse:
@@ -76,7 +74,6 @@ async def show(visit: PageRequest) -> web.StreamResponse:
     found = await ask(visit.request, _load, visit.viewer, account)
     read_usage = visit.request.app.get(USAGE)
     usage = None if read_usage is None else await read_usage(account)
-    incoming = usage.confidential if usage else None
     used = {
         (each.asset, each.source, each.measure, each.period, each.per_customer): each
         for each in (usage.limits if usage else ())
@@ -93,8 +90,6 @@ async def show(visit: PageRequest) -> web.StreamResponse:
         controls=found,
         usage_of=usage_of,
         has_usage=usage is not None,
-        incoming=await visit.ask(_explained, incoming.incoming if incoming else ()),
-        incoming_total=incoming.incoming_total if incoming else 0,
         signers=await control_signing.signers(visit),
         actions=ACTIONS,
     )
@@ -161,6 +156,7 @@ def _load(look: ReadSnapshot, viewer: Viewer, account: bytes) -> AccountControls
     if not viewer.may_see_controls(ControlDetail.RESTRICTIONS, holder.participant, account):
         raise Refused(RejectReason.FORBIDDEN, "This page is for banks and supervisors.")
     everything = ControlQuery(account=account, limit=LIMIT_MAX)
+    latest = ControlQuery(account=account, limit=HISTORY_MAX)
     sets = limit_sets_in_force(look, viewer, everything).lines
     return AccountControls(
         holder=holder,
@@ -172,30 +168,6 @@ def _load(look: ReadSnapshot, viewer: Viewer, account: bytes) -> AccountControls
             for each in blocked_amounts(look, viewer, account)
             if each.hits and each.step != "release"
         ),
-        history=restriction_history(look, viewer, ControlQuery(account=account, limit=HISTORY_MAX)),
-    )
-
-
-def _explained(
-    look: ReadSnapshot, _: Viewer, results: tuple[IncomingResult, ...]
-) -> list[tuple[int, str]]:
-    """Return the block and the explanation of each incoming finding, newest first."""
-    assets = assets_by_code(look, (each.asset for each in results))
-    return [
-        (each.height, describe_limit_finding(_finding(each), assets[each.asset]))
-        for each in reversed(results)
-        if each.asset in assets
-    ]
-
-
-def _finding(result: IncomingResult) -> IncomingFinding:
-    return IncomingFinding(
-        height=result.height,
-        payment=bytes.fromhex(result.payment),
-        asset=result.asset,
-        rule=result.rule,
-        outcome=DECISIONS.index(result.action.upper()),
-        window_s=result.window_s,
-        observed=result.observed,
-        threshold=result.threshold,
+        history=restriction_history(look, viewer, latest),
+        incoming=incoming_findings(look, viewer, latest),
     )

@@ -14,6 +14,8 @@ from tallystick.services.books.fraud_views import FraudAlertView, FraudServiceSt
 from tallystick.services.books.queries import height_at, near_limits, rejection_counts
 from tallystick.services.books.queries.fraud_alerts import fraud_alerts_at, scoring
 from tallystick.services.books.queries.holds import decided, waiting
+from tallystick.services.books.queries.incoming_findings import IncomingPage, incoming_findings
+from tallystick.services.books.queries.versions import ControlQuery
 from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.view_models import (
     CasePage,
@@ -41,6 +43,8 @@ CASES: Final = 100
 """Page size of each list of cases."""
 NEAR: Final = 10
 """Number of accounts shown in the list of accounts near their limit."""
+INCOMING: Final = 10
+"""Number of incoming payments whose findings are shown."""
 
 
 class Cursors(NamedTuple):
@@ -70,6 +74,8 @@ class Worklist:
     """Fraud scores of the held payments, by position."""
     scoring: FraudServiceStatus | None
     """Status of the fraud service; None for a past day."""
+    incoming: IncomingPage
+    """The day's latest findings on incoming payments."""
 
 
 async def worklist(visit: PageRequest) -> web.StreamResponse:
@@ -120,4 +126,5 @@ def load_worklist(
         noticed=load_day_fraud_alerts(look, viewer, day, cursors.before),
         notices=fraud_alerts_at(look, viewer, (case.payment.place for case in held.cases)),
         scoring=scoring(look, viewer, now_ms) if now_ms < day.to_ms else None,
+        incoming=incoming_findings(look, viewer, ControlQuery(limit=INCOMING), first),
     )

@@ -1,14 +1,17 @@
-"""The pages that list limit rows, bank roles and restrictions, each in force or as a history."""
+"""The pages that list limit rows, bank roles, restrictions and findings on incoming payments."""
 
 from collections.abc import Callable, Mapping
+from dataclasses import replace
 from typing import Any, Final, TypeAlias
 
 from aiohttp import web
 
+from tallystick.network.proofs.payment_details import parse_account
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.cursor import parse_place
 from tallystick.services.books.queries import limit_rows, restrictions
+from tallystick.services.books.queries.incoming_findings import incoming_findings
 from tallystick.services.books.queries.versions import ControlQuery
 from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.view_models import Page
@@ -42,6 +45,17 @@ async def restricted(visit: PageRequest) -> web.StreamResponse:
     page, bank = await visit.ask(find, wanted), "" if wanted.bank is None else wanted.bank
     views = {"": "In force", "history": "Changes and seizures"}
     return visit.page("restrictions.html", page.as_of, page=page, view=view, views=views, bank=bank)
+
+
+async def incoming(visit: PageRequest) -> web.StreamResponse:
+    """Render the findings on incoming payments of a bank, of one account or of the network."""
+    wanted, account = _query(visit, ControlDetail.INCOMING_FINDINGS), visit.field("account")
+    wanted = replace(wanted, account=parse_account(account) if account else None)
+    page = await visit.ask(incoming_findings, wanted)
+    fields = {"account": account, "bank": "" if wanted.bank is None else wanted.bank}
+    return visit.page(
+        "incoming_findings.html", page.as_of, page=page, fields=fields, account=wanted.account
+    )
 
 
 def _query(visit: PageRequest, detail: ControlDetail) -> ControlQuery:

@@ -4,6 +4,7 @@ These scenes are frozen with their level. Put new tests in `tests/unit/contracts
 """
 
 from tallystick.contracts.aml.rule_outcome import HOLD, REJECT, REPORT
+from tallystick.network.proofs.governance_records import AUTHOR_NOTICE_MS
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.transactions import NO_ACCOUNT, Ruling, Subject
 from tallystick.network.wire.transactions.controls import Period, RestrictionFlag
@@ -17,7 +18,7 @@ NOBODY = AccountId(b"\xee" * 20)
 
 
 def policy_changes(play: Play) -> None:
-    """Cover who may set rows and roles, invalid and stale sets, and endorsements."""
+    """Cover who may set rows and roles, invalid and stale sets, endorsements and notice."""
     s = Scenario(play)
     cap = row("sent_amount", 100)
     s.expect(
@@ -62,7 +63,18 @@ def policy_changes(play: Play) -> None:
         s.endorse(s.deputy, alone := s.limits(s.reviewer, for_bank=True)),
         (alone, "ENDORSEMENT_MISSING"),
         s.assign_in_bank(s.alder, "limit-author", NO_ACCOUNT),
-        s.assign(s.governor, "limit-author", NO_ACCOUNT),
+        (s.limits(s.alder, for_bank=True), "ENDORSEMENT_MISSING"),
+        s.endorse(s.deputy, in_notice := s.limits(s.alder, for_bank=True)),
+        in_notice,
+        s.rekey(s.carol, by=s.birch),
+    )
+    s.expect(s.endorse(s.central, locked := s.limits(s.compliance)), (s.endorse(s.carol, locked), "NOT_APPROVED"), (locked, "ENDORSEMENT_MISSING"))  # fmt: skip
+    s.skip_to(s.now_ms + AUTHOR_NOTICE_MS)
+    s.expect(
+        s.limits(s.alder, for_bank=True),
+        s.endorse(s.carol, vacated := s.assign(s.governor, "limit-author", NO_ACCOUNT)),
+        vacated,
+        s.limits(s.compliance),
     )
 
 

@@ -250,8 +250,8 @@ class Scenario(Actions):
             replaces=replaced(self.read(APPOINTMENT, appointment_key(ALDER))),
         )
 
-    def rekey(self, holder: bytes, key: int = 99) -> ReplaceKeys:
-        return self.sign(ReplaceKeys, holder, holder=holder, keys=public(key), threshold=1)
+    def rekey(self, holder: bytes, key: int = 99, by: bytes = b"") -> ReplaceKeys:
+        return self.sign(ReplaceKeys, by or holder, holder=holder, keys=public(key), threshold=1)
 
     def upgrade(self) -> None:
         """Upgrade a ledger that still has its genesis validators by one protocol level."""

@@ -5,15 +5,20 @@ payments.
 import asyncio
 from pathlib import Path
 
+import msgspec
 import pytest
 
 from tallystick.contracts import id_reserved_ms
 from tallystick.network.proofs.receipts import Outcome, Status
+from tallystick.network.proofs.state_records import key_of
+from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.transactions.codec import body_id
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.ledger import Ledger
+from tallystick.node.core.sync.block_outlines import blanked
 from tallystick.node.core.sync.ledger_reader import LedgerReader
+from tallystick.node.maintenance.backup_segments import BACKED_UP
 from tallystick.node.maintenance.prune.archive import Archive
 from tallystick.node.maintenance.prune.pruner import prune
 from tallystick.node.maintenance.prune.unarchive import restore_blocks
@@ -116,26 +121,52 @@ def test_old_blocks_go_with_their_ends_and_come_back(tmp_path: Path) -> None:
     assert ends_in(Ledger(lab.genesis, store), began) == ENDS | {"waits": Status.EXPIRED}
 
 
-def test_after_a_long_outage_a_block_stays_until_its_payer_could_learn_the_end(
-    tmp_path: Path,
+@pytest.mark.parametrize("has_bytes", [True, False], ids=["whole block", "outline"])
+def test_after_an_outage_a_held_payment_does_not_delay_pruning(
+    tmp_path: Path, has_bytes: bool
 ) -> None:
     lab = Waiting(parameters=SHORT)
-    began = {"it": lab.waits()}
-    height, ledger = began["it"].height, lab.core(0).ledger
+    held, ledger, archive = lab.waits(), lab.core(0).ledger, Archive(tmp_path)
+    store, known = MemoryStore(), dict[bytes, bytes]()
 
-    def pruned() -> Ledger:
-        store = MemoryStore(stored(lab))
-        assert prune(store, lab.genesis, Archive(tmp_path / str(ledger.height))).blocks
+    def pruned() -> LedgerReader:
+        """Apply the node's new writes to the pruned copy of its ledger, and prune that again."""
+        rows, first = stored(lab), not known
+        store.write([{key: rows.get(key) for key, _ in rows.items() ^ known.items()}])
+        known.clear()
+        known.update(rows)
+        if first and not has_bytes:
+            outline = msgspec.msgpack.encode(blanked(ledger.block(held.height)))
+            store.write([{schema.at_height(schema.BLOCK, held.height): outline}])
+        prune(store, lab.genesis, archive)
         assert looked(lab, store.snapshot(), Depth.MERKLE).findings == ()
-        return Ledger(lab.genesis, store)
+        reopened = Ledger(lab.genesis, store)
+        assert reopened.first > held.height
+        return LedgerReader(reopened)
 
     lab.now_ms = back_ms = lab.now_ms + 2 * id_reserved_ms(SHORT)
     while ledger.time_ms < back_ms:
         lab.pass_time(100)
-    assert ends_in(pruned(), began) == {"it": Status.HELD}
+    reader = pruned()
+    record = reader.pending(held.account, held.id)
+    assert (record.digest, body_id(record.instruction)) == (held.digest, held.body_id)
+    assert reader.locate(held.account, held.id) is None
+    bank = reader.account(held.account).participant
+    assert reader.proven(key_of(f"waiting/{bank}/{held.digest.hex()}")).value is not None
+    assert schema.CARRIED in BACKED_UP
+
     lab.pass_time(5_000)
-    assert ends_in(pruned(), began) == {"it": Status.EXPIRED}
-    lab.pass_time(SHORT.max_validity_ms - 10_000)
-    assert ends_in(pruned(), began) == {"it": Status.EXPIRED}
-    lab.pass_time(15_000)
-    assert pruned().first > height
+    reader = pruned()
+    place = reader.locate(held.account, held.id)
+    if has_bytes:
+        receipt = reader.receipt(place.height, place.index)
+        assert receipt.outcome.status == Status.EXPIRED
+        assert body_id(receipt.transaction) == held.body_id
+    else:  # a level 3 block does not store the payments that it ends
+        with pytest.raises(Refused, match="BELOW_SNAPSHOT"):
+            reader.receipt(place.height, place.index)
+
+    lab.now_ms += 2 * id_reserved_ms(SHORT)
+    lab.pass_time(2_000)
+    assert pruned().pending(held.account, held.id) is None
+    assert not table(store.snapshot(), schema.CARRIED)

@@ -18,12 +18,7 @@ from tallystick.network.wire.transactions.controls import Assessment, Restrictio
 from tallystick.services.books.api.control_schemas import BankRoleChanges
 from tallystick.services.books.cases.export_verification import read_export, verify_export
 from tallystick.services.books.cases.filing import file_alerts
-from tallystick.services.books.node_limits import (
-    AccountUsage,
-    ConfidentialUsage,
-    IncomingResult,
-    RowUsage,
-)
+from tallystick.services.books.node_limits import AccountUsage, RowUsage
 from tallystick.services.books.store.screening_hits import BlockedPayment, ListMatch, ScreenedParty
 from tallystick.services.books.web.account_controls import USAGE
 from tallystick.services.fraud.screening.hit_alerts import Finding, record_findings
@@ -64,8 +59,7 @@ class Bank:
 
     async def usage(self, account):
         row = RowUsage("USD", "bank", "sent_amount", "week", False, 1_234_56, self.town.now_ms)
-        finding = IncomingResult(7, "00" * 32, "USD", 400, "reject", 0, 4, 0)
-        return AccountUsage(1, (row,), ConfidentialUsage((finding,), 1))
+        return AccountUsage(1, (row,))
 
     def officer(self):
         """Return a new browser session."""
@@ -153,7 +147,6 @@ def test_only_the_bank_and_the_supervisor_see_controls(bank):
         insider = Visitor(stage).signed_in(token)
         for path, text in expected.items():
             assert text in insider.open(path).text, path
-    assert "Restriction (credits stopped): rejected" in insider.open(controls_of(made.alice)).text
     assert f"/compliance/restrictions?bank={ALDER}" in insider.open("/").links("/compliance/")
     assert "100.00 USD was seized" in insider.open(f"/payments/{made.places['seized']}").text
     customer = Visitor(stage).signed_in(stage.customer(made.alice))

@@ -1,0 +1,70 @@
+"""Appends each block's findings on incoming payments to their hash-linked log.
+
+The formats are in `tallystick.network.proofs.incoming_findings`. A network without limit rows on
+receiving has no log, and its blocks write nothing here.
+"""
+
+from itertools import groupby
+from typing import Final
+
+from tallystick.contracts.state import WorkingSet, decode_record
+from tallystick.network.proofs.incoming_findings import (
+    INCOMING_BATCH,
+    INCOMING_HEAD,
+    INCOMING_HEAD_KEY,
+    CreditFindings,
+    IncomingBatch,
+    IncomingHead,
+    RuleResult,
+    batch_hash,
+)
+from tallystick.network.wire.digest import ZERO, Tag
+from tallystick.network.wire.errors import invariant, present
+
+_BLIND: Final = Tag(b"tallystick/incoming-blind")
+
+
+def start_log(working: WorkingSet) -> None:
+    """Create the log unless it exists. Call this when a limit row on receiving is set."""
+    if working.record(INCOMING_HEAD_KEY) is None:
+        working.written[INCOMING_HEAD_KEY] = INCOMING_HEAD.encode(IncomingHead(1, 0, ZERO, ZERO))
+
+
+def extend_log(working: WorkingSet) -> bytes:
+    """Update the log's head at the end of a block that has outcomes.
+
+    Returns the block's encoded `IncomingBatch`, or empty bytes if it has no findings.
+    """
+    head = decode_record(INCOMING_HEAD, working.record(INCOMING_HEAD_KEY))
+    found = _credits(working)
+    if head is None:
+        invariant(not found, "a payee's rule produced a finding, but the log does not exist")
+        return b""
+    batch, latest = b"", (head.height, head.batch_hash)
+    if found:
+        batch = INCOMING_BATCH.encode(IncomingBatch(1, working.height, *latest, found))
+        latest = working.height, batch_hash(batch)
+    # The blind accumulates the secret seeds of all banks' accounts, so no single bank knows it.
+    changed = working.changed
+    seeds = changed[min(changed)].seed + changed[max(changed)].seed if changed else b""
+    blind = _BLIND.hash(head.blind + seeds)
+    working.written[INCOMING_HEAD_KEY] = INCOMING_HEAD.encode(IncomingHead(1, *latest, blind))
+    return batch
+
+
+def _credits(working: WorkingSet) -> tuple[CreditFindings, ...]:
+    grouped = groupby(working.controls.incoming, key=lambda each: (each[0], each[1].payment))
+    return tuple(
+        CreditFindings(
+            present(working.accounts[credit.creditor], "a payee does not exist").participant,
+            credit.creditor,
+            digest,
+            credit.asset,
+            credit.amount_minor,
+            tuple(
+                RuleResult(each.rule, each.outcome, each.window_s, each.observed, each.threshold)
+                for _, each in findings
+            ),
+        )
+        for (credit, digest), findings in grouped
+    )

@@ -1,0 +1,128 @@
+"""Fetches the findings on incoming payments, which the block feed does not contain.
+
+The collector proves the head of their hash-linked log, and follows the links back to what it has
+stored. A node that withholds or alters a batch is skipped. If no node has a batch, the gap stays
+open, readers report it, and the operator gets an alert.
+"""
+
+import asyncio
+from collections.abc import Callable, Sequence
+from typing import Final, Protocol
+
+import structlog
+from sqlalchemy import Connection
+from sqlalchemy.exc import SQLAlchemyError
+
+from tallystick.common.clock import unix_ms
+from tallystick.network.proofs.incoming_findings import IncomingBatch, IncomingHead, verify_batch
+from tallystick.network.wire.errors import OperationalError, Refused
+from tallystick.services.books.database import Database
+from tallystick.services.books.incoming_findings import GAP_ALERT, Gap, record_head, store_batches
+from tallystick.services.books.sync.alerts import BooksAlertKind, raise_alert, resolve_alert
+from tallystick.services.books.sync.node_client import NoAnswer
+
+POLL_INTERVAL_S: Final = 2.0
+"""Pause between rounds. A round without new findings costs a node one state proof."""
+RETRY_MS: Final = 30_000
+"""Delay before a gap that no node could fill is tried again. A second failure raises the alert."""
+
+log = structlog.get_logger("tallystick.books")
+
+
+class IncomingSource(Protocol):
+    """The nodes from which the log is fetched. Both methods can raise `NoAnswer`."""
+
+    @property
+    def names(self) -> Sequence[str]: ...
+
+    async def incoming_head(self) -> tuple[IncomingHead | None, int]:
+        """Return the log's verified head, or None if it does not exist, and the proof's block."""
+        ...
+
+    async def incoming_batches(self, name: str, height: int, after: int) -> Sequence[bytes]:
+        """Return the named node's unverified batches from block `height` downwards."""
+        ...
+
+
+class IncomingCollector:
+    """Keeps the stored findings on incoming payments complete."""
+
+    def __init__(
+        self, database: Database, source: IncomingSource, now_ms: Callable[[], int] = unix_ms
+    ) -> None:
+        self._database, self._source, self._now_ms = database, source, now_ms
+        self._failed_ms: dict[Gap, int] = {}
+        """When each open gap last could not be filled."""
+        self._has_answered: str | None = None
+        """The node that provided the last batches. It is asked first."""
+
+    async def run(self) -> None:
+        """Collect findings until cancelled."""
+        while True:
+            try:
+                await self.round()
+            except NoAnswer as silence:
+                log.debug("could not prove the findings on incoming payments", why=str(silence))
+            except (Refused, OperationalError, SQLAlchemyError, OSError) as error:
+                log.warning("could not store the findings on incoming payments", why=str(error))
+            await asyncio.sleep(POLL_INTERVAL_S)
+
+    async def round(self) -> None:
+        """Prove the log's head, and fetch every missing batch that a node has."""
+        gaps = await self._database.write(record_head, *await self._source.incoming_head())
+        failed_ms, self._failed_ms = self._failed_ms, {}
+        for gap in gaps:
+            if gap in failed_ms and self._now_ms() - failed_ms[gap] < RETRY_MS:
+                self._failed_ms[gap] = failed_ms[gap]
+            elif (rest := await self._fill(gap)) is not None:
+                self._failed_ms[rest] = self._now_ms()
+                if rest in failed_ms:
+                    await self._database.write(self._alert, rest)
+        if gaps and not self._failed_ms:
+            about = BooksAlertKind.HISTORY_GONE, GAP_ALERT, self._now_ms()
+            await self._database.write(resolve_alert, *about)
+
+    async def _fill(self, gap: Gap) -> Gap | None:
+        """Store as much of a gap as the nodes have, and return the rest."""
+        rest: Gap | None = gap
+        while rest is not None and (batches := await self._fetch(rest)):
+            rest = await self._database.write(store_batches, rest, batches)
+        return rest
+
+    async def _fetch(self, gap: Gap) -> list[IncomingBatch]:
+        for name in sorted(self._source.names, key=lambda each: each != self._has_answered):
+            try:
+                encoded = await self._source.incoming_batches(name, gap.height, gap.after)
+            except NoAnswer as silence:
+                log.debug("a node has no findings on incoming payments", why=str(silence))
+                continue
+            if batches := _verified(name, gap, encoded):
+                self._has_answered = name
+                return batches
+        return []
+
+    def _alert(self, connection: Connection, gap: Gap) -> None:
+        # Banks can read alerts, so only the log names the block that has findings.
+        message = (
+            f"no node provides some findings on incoming payments after block {gap.proven}. "
+            "Restore the pruned blocks on a node from its archive"
+        )
+        about = BooksAlertKind.HISTORY_GONE, GAP_ALERT, gap.proven, message, self._now_ms()
+        if raise_alert(connection, *about):
+            log.error("findings on incoming payments are missing", height=gap.height)
+
+
+def _verified(name: str, gap: Gap, encoded: Sequence[bytes]) -> list[IncomingBatch]:
+    """Return the batches of a gap that a node sent, up to the first invalid one."""
+    batches: list[IncomingBatch] = []
+    height, expected = gap.height, gap.hash
+    for each in encoded:
+        if height <= gap.after:
+            break
+        try:
+            batches.append(verify_batch(each, expected))
+        except Refused as invalid:
+            log.warning("a node sent invalid findings", node=name, why=invalid.detail)
+            break
+        height, expected = batches[-1].previous_height, batches[-1].previous_hash
+    return batches
