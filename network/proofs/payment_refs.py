@@ -40,6 +40,6 @@ def refunded(named: bytes) -> tuple[int, int] | None:
     if len(named) != 32 or not named.startswith(REFUND):
         return None
     height, index = int.from_bytes(named[8:16], "big"), int.from_bytes(named[16:20], "big")
-    if not 0 < height <= _HEIGHT_MAX or index >= bounds.BLOCK_TRANSACTIONS_MAX:
+    if not 0 < height <= _HEIGHT_MAX or index >= bounds.BLOCK_OUTCOMES_MAX:
         return None
     return height, index

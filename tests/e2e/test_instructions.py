@@ -29,15 +29,19 @@ from tallystick import (
     receipt_to_bytes,
     verify_receipt,
 )
-from tallystick.errors import NotFound, NotSent, RefundTooLarge, Untrusted
+from tallystick.errors import Archived, NotFound, NotSent, RefundTooLarge, Unreachable, Untrusted
 from tallystick.network.wire.genesis import Parameters
 from tallystick.network.wire.ids import AccountId
+from tallystick.network.wire.transactions.codec import decode
 from tallystick.network.wire.transactions.controls import RestrictionFlag
 from tallystick.testing import RunningNetwork, running_network
 from tallystick.wallet.cli import mount
+from tallystick.wallet.core import instruction_builder
+from tallystick.wallet.core.deal import wire_legs
 from tallystick.wallet.core.payment_request import Share
 from tallystick.wallet.history.entries import LineAnswer, PartyAnswer
 from tallystick.wallet.history.receipt_checks import proven
+from tallystick.wallet.submission.used_ids import NoOutcome, Word
 
 pytestmark = pytest.mark.slow
 
@@ -172,12 +176,18 @@ async def test_an_authorization_can_be_voided_frozen_or_left_to_expire(net: Runn
     async with alice.wallet() as payer, shop.wallet() as market, net.wallet("bank-a") as bank:
         brief = await payer.authorize(shop.account, "5.00", "USD", until=timedelta(seconds=4))
         request = market.request("20.00", "USD", "o-2", capture="manual", badge=shop.badge())
-        await payer.pay_request(request)
+        held_once = await payer.pay_request(request)
         voided = await market.void(request, id="void-2")
         assert isinstance(voided, Settled)
         assert await market.void(request, id="void-2") == voided
         with pytest.raises(NotFound, match="no open authorization"):
             await market.capture(request)
+
+        signed = decode(held_once.receipt.transaction)
+        early = structs.replace(signed, id=bytes(32), settle_by_ms=signed.valid_until_ms, witnesses=())  # fmt: skip
+        assert reason(short := await payer.send_once(early, wait="ordered")) == "AWAITING_CAPTURE"
+        assert (await market.request_status(request)).state == "open"
+        assert await market.void(short)
 
         held = await payer.authorize(shop.account, "30.00", "USD", id="room-3")
         longer = timedelta(days=30)
@@ -347,6 +357,50 @@ async def test_two_assets_of_one_deal_arrive_and_are_refunded_separately(
                 proven(other.checker, b.account, structs.replace(line, **lie))
         assert (await other.refund(bond)).amount == 3
         assert (await other.refund(replace(coupon, receipt=None))).amount == 7
+
+
+async def test_one_payment_in_a_deal_has_one_proof(net: RunningNetwork) -> None:
+    a, b = Customer.new(net, "bank-a", "50.00"), Customer.new(net, "bank-b", "50.00")
+    shop = Customer.new(net, "bank-b")
+    async with a.wallet() as one, b.wallet() as other, shop.wallet() as market:
+        request = market.request("5.00", "USD", "till", several=True, badge=shop.badge())
+        legs = [(a.account, shop.account, "5.00", "USD"), (b.account, a.account, "1.00", "USD")]
+        deal = Deal(request.commitment.hex(), legs, datetime.now(UTC) + timedelta(hours=1))
+        await other.commit(deal)
+        sides = await one.commit(deal), await other.commit(deal)
+    verdicts = [verify_receipt(each.receipt, net.file.genesis, request=request) for each in sides]
+    assert [*map(bool, sides), *map(bool, verdicts)] == [True, True, True, False]
+
+
+async def test_a_deal_whose_earlier_side_is_not_found_is_not_reported_as_failed(
+    net: RunningNetwork, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    a, b = Customer.new(net, "bank-a", "50.00"), Customer.new(net, "bank-b", "50.00")
+    legs = [(a.account, b.account, "5.00", "USD"), (b.account, a.account, "1.00", "USD")]
+    deal = Deal("lost", legs, datetime.now(UTC) + timedelta(hours=1))
+    async with a.wallet() as one, b.wallet() as other:
+        terms = {"settle_by_ms": deal.settle_by_ms, "request": deal.name_hash}
+        ours = {"account": a.account, "id": bytes(32), "now_ms": one.now_ms()}
+        side = instruction_builder.instruction(
+            one.terms, wire_legs(deal, one.terms), **ours, **terms
+        )
+        await one.send_once(side, wait="ordered")
+        for call in (one.commit, one.cancel_deal):
+            with pytest.raises(Archived, match="has committed to"):
+                await call(deal)
+        assert await other.commit(deal)
+        for call in (one.commit, one.deal_status):
+            with pytest.raises(Archived, match="has settled"):
+                await call(deal)
+
+        async def pruned(*_: object) -> NoOutcome:
+            return NoOutcome(Word.LEDGER)
+
+        monkeypatch.setattr(other.used_ids, "outcome_ever", pruned)
+        monkeypatch.setattr(other, "now_ms", lambda: deal.settle_by_ms + 1)
+        for call in (other.commit, other.cancel_deal):
+            with pytest.raises(Unreachable, match="whether this deal was committed"):
+                await call(deal)
 
 
 def test_the_commands_authorize_capture_split_and_deal(net: RunningNetwork, tmp_path: Path) -> None:

@@ -25,10 +25,11 @@ from tallystick.wallet.core.authorization import (
     Authorization,
     authorization_of,
     pending_key_in,
+    satisfies,
 )
 from tallystick.wallet.core.instruction_builder import PendingKey
 from tallystick.wallet.core.outcomes import Outcome, Proven, Reference, Settled, instruction_in
-from tallystick.wallet.core.payment_request import PaymentRequest, verdict_of
+from tallystick.wallet.core.payment_request import PaymentRequest
 from tallystick.wallet.errors import NotFound, NotSent, WalletError, own_errors
 from tallystick.wallet.history.pending_instructions import PendingInstructions
 from tallystick.wallet.verification.response_checks import outcome_of
@@ -193,7 +194,8 @@ class AuthorizationsMixin(InstructionsMixin):
         Each is verified against its receipt. The wallet trusts the books service to list them all.
 
         Args:
-            request: List only the authorizations that satisfy this payment request.
+            request: List only the authorizations that satisfy this payment request: its payee,
+                amount and time to capture.
 
         Returns:
             The authorizations, oldest first.
@@ -241,19 +243,14 @@ class AuthorizationsMixin(InstructionsMixin):
     def _authorizations_in(
         self, found: PendingInstructions, request: PaymentRequest | None
     ) -> list[Authorization]:
-        authorizations = []
-        for outcome, signed in found.instructions:
-            if not signed.is_authorization:
-                continue
-            each = authorization_of(outcome, signed, self.terms)
-            if request is None or (
-                (each.payee, each.capturer, each.asset)
-                == (request.payee, request.payee, request.asset)
-                and outcome.receipt.block.header.time_ms <= request.until_ms
-                and verdict_of(request, signed, signed.legs[0].amount_minor, 0)
-            ):
-                authorizations.append(each)
-        return authorizations
+        return [
+            authorization_of(outcome, signed, self.terms)
+            for outcome, signed in found.instructions
+            if signed.is_authorization
+            and (
+                request is None or satisfies(request, signed, outcome.receipt.block.header.time_ms)
+            )
+        ]
 
     async def _authorization_key(
         self, given: Authorized, id_: PaymentId | str | None, timeout_s: float | None

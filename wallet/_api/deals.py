@@ -8,6 +8,8 @@ id is used only after the previous attempt has provably ended without settling. 
 refuses a second settlement under one name until the deal's deadline.
 """
 
+from typing import Final
+
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.instructions import ResolveAction
@@ -33,12 +35,17 @@ from tallystick.wallet.core.outcomes import (
     before,
     instruction_in,
 )
-from tallystick.wallet.errors import NotFound, NotSent, OutcomeUnknown, Unreachable
+from tallystick.wallet.errors import Archived, NotFound, NotSent, OutcomeUnknown, Unreachable
 from tallystick.wallet.payment_requests.request_payer import (
     HISTORY_UNAVAILABLE_HINT,
     ended_before,
 )
 from tallystick.wallet.submission.used_ids import NoOutcome
+
+_EARLIER_SIDE: Final = {
+    RejectReason.ALREADY_COMMITTED: "committed to",
+    RejectReason.DEAL_SETTLED: "settled",
+}
 
 
 class DealsMixin(InstructionsMixin):
@@ -71,15 +78,19 @@ class DealsMixin(InstructionsMixin):
         Raises:
             NotSent: The terms are invalid or past their deadline, this account has committed or
                 settled other terms under this name, or the network is below protocol level 5.
+            Archived: This account has committed or settled a deal with this name, but no server
+                has that receipt. Do not commit it again under a new name.
             NotAccepted: The validators refused the transaction before ordering it.
             OutcomeUnknown: The deal may still settle. Repeat the call.
             Denied: The token is invalid or does not permit the transaction.
-            Unreachable: No node could be reached. Nothing was sent.
+            Unreachable: No node could be reached, or the deadline has passed and no server can
+                tell whether the deal settled. Nothing was sent.
         """
         terms = await self._deal_from(deal)
         # The validity period starts before the lookup; see `submission.used_ids`.
         now_ms = self._time_ms()
-        first, last = await self._attempts(terms, timeout_s)
+        # Until the deadline, the ledger itself refuses a second commitment or settlement.
+        first, last = await self._attempts(terms, timeout_s, terms.settle_by_ms <= now_ms)
         for number in range(first, ATTEMPTS_MAX + 1):
             if last is not None and self._is_conclusive(terms, last, again, now_ms):
                 return before(last)
@@ -113,12 +124,15 @@ class DealsMixin(InstructionsMixin):
         Raises:
             NotSent: The terms are invalid. Nothing was sent.
             NotFound: This account has not committed to the deal.
+            Archived: The deal has settled or is committed, but no server has that receipt.
             NotAccepted: The validators refused the transaction before ordering it.
             OutcomeUnknown: The cancellation may still take effect. Repeat the call.
             Denied: The token is invalid or does not permit the transaction.
-            Unreachable: No node could be reached. Nothing was sent.
+            Unreachable: No node could be reached, or no server can tell whether this account is
+                committed. Nothing was sent, so the deal may still settle.
         """
-        _, last = await self._attempts(await self._deal_from(deal), timeout_s)
+        _, last = await self._attempts(await self._deal_from(deal), timeout_s, complete=True)
+        _check_explained(last)
         signed = None if last is None else instruction_in(last)
         if last is None or signed is None:
             raise NotFound(
@@ -144,6 +158,7 @@ class DealsMixin(InstructionsMixin):
         Raises:
             NotSent: The terms are invalid, or this account does not pay in the deal.
             BadFile: `network.json` lists no books service, and this account is not committed.
+            Archived: The deal has settled or is committed, but no server has that receipt.
             Denied: The token is invalid or may not read this account.
             Unreachable: Too few servers responded, or none has the account's history.
         """
@@ -161,6 +176,7 @@ class DealsMixin(InstructionsMixin):
         # Another process may have committed since the first lookup.
         _, own = await self._attempts(terms, timeout_s, complete=True)
         own = sides.pop(self.account, own)
+        _check_explained(own)
         return status_of(terms, own, next(iter(sides.values()), None), found.time_ms, self.terms)
 
     async def pending_deals(self, *, awaiting_me: bool = False) -> list[PendingDeal]:
@@ -214,7 +230,7 @@ class DealsMixin(InstructionsMixin):
             id_ = attempt_id(deal, number)
             found = await self.used_ids.outcome_ever(self.account, id_, timeout_s)
             if isinstance(found, NoOutcome):
-                if complete and not found.ever:
+                if complete and not (found.ever or self._is_recent(last)):
                     message = "No reachable server can tell whether this deal was committed"
                     raise Unreachable(message, hint=HISTORY_UNAVAILABLE_HINT)
                 return number, last
@@ -223,6 +239,13 @@ class DealsMixin(InstructionsMixin):
             if isinstance(last, Settled | Interim):
                 return number + 1, last
         return ATTEMPTS_MAX, last
+
+    def _is_recent(self, attempt: ReceiptOutcome | None) -> bool:
+        """Return whether even pruned nodes still know every id that was used after an attempt."""
+        if attempt is None or attempt.receipt is None:
+            return False
+        age_ms = self._time_ms() - attempt.receipt.block.header.time_ms
+        return age_ms < self.terms.max_validity_ms
 
     def _is_conclusive(self, deal: Deal, last: ReceiptOutcome, again: bool, now_ms: int) -> bool:
         """Return whether an earlier attempt is the result of committing `deal` now.
@@ -240,6 +263,8 @@ class DealsMixin(InstructionsMixin):
                 return True
             reason, state = RejectReason.ALREADY_COMMITTED, "is already committed"
         else:
+            if deal.settle_by_ms <= now_ms:
+                _check_explained(last)
             is_over = deal.settle_by_ms <= now_ms or (is_withdrawn(last) and not again)
             return is_over and not differences
         detail = (
@@ -268,4 +293,20 @@ class DealsMixin(InstructionsMixin):
             raise OutcomeUnknown(message, outcome.reference, hint="Check the deal's status.")
         if isinstance(outcome, Interim):
             self._is_conclusive(deal, outcome, False, now_ms)
+        _check_explained(outcome)
         return outcome
+
+
+def _check_explained(attempt: Outcome | None) -> None:
+    """Raise `Archived` if an attempt was rejected because of an earlier one that was not found.
+
+    That happens if the earlier block was pruned, or if another client chose its own id. A caller
+    who was told "rejected" would repeat the trade under a new name.
+    """
+    if isinstance(attempt, Rejected) and attempt.reason in _EARLIER_SIDE:
+        raise Archived(
+            f"This account has {_EARLIER_SIDE[attempt.reason]} a deal with this name, but no "
+            "reachable server returned that receipt.",
+            hint="Do not repeat the deal under a new name. Look it up in the account's history, or "
+            "contact your bank.",
+        )

@@ -13,8 +13,9 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Instruction
 from tallystick.wallet.core.instruction_builder import PendingKey, pending_key_of
 from tallystick.wallet.core.outcomes import Interim, Outcome, instruction_in
+from tallystick.wallet.core.payment_request import PaymentRequest, verdict_of
 from tallystick.wallet.core.text_token import ShortText
-from tallystick.wallet.core.tx_builder import Terms
+from tallystick.wallet.core.tx_builder import VALID_FOR_MS, Terms
 from tallystick.wallet.errors import NotSent
 
 AUTHORIZATION_TEXT: Final = ShortText(
@@ -67,6 +68,23 @@ def authorization_of(outcome: Interim, signed: Instruction, terms: Terms) -> Aut
     parties = leg.debtor, leg.creditor, signed.capturer
     return Authorization(
         *parties, amount, leg.asset, signed.settle_by_ms, named_by(signed), outcome
+    )
+
+
+def satisfies(request: PaymentRequest, signed: Instruction, ordered_ms: int) -> bool:
+    """Return whether an authorization that was ordered at `ordered_ms` meets a request's terms.
+
+    The payer signs the deadline, so one that ends early would let the payer take the funds back
+    after the payee has shipped. A wallet counts the lifetime from signing, which is at most
+    `VALID_FOR_MS` before ordering.
+    """
+    (leg,) = signed.legs
+    parties = leg.creditor, signed.capturer, leg.asset
+    return (
+        parties == (request.payee, request.payee, request.asset)
+        and ordered_ms <= request.until_ms
+        and signed.settle_by_ms >= ordered_ms + request.capture_within_s * 1_000 - VALID_FOR_MS
+        and bool(verdict_of(request, signed, leg.amount_minor, 0))
     )
 
 

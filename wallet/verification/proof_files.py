@@ -8,7 +8,7 @@ from decimal import Decimal
 from tallystick.network.proofs import json_format, verifier
 from tallystick.network.proofs.non_inclusion import Absence
 from tallystick.network.proofs.outcome_checks import moved_in
-from tallystick.network.proofs.payment_details import Account, legs_in
+from tallystick.network.proofs.payment_details import Account, sides_of
 from tallystick.network.proofs.payment_refs import named_by
 from tallystick.network.proofs.receipts import Receipt
 from tallystick.network.proofs.verification_result import EXIT_NOT_VERIFIED, Verdict, expect, run
@@ -109,7 +109,9 @@ def matched_to_request(
     def check() -> str:
         raw = receipt.transaction
         signed = decode(raw) if later_kind(raw) is None else None
-        legs = () if signed is None else legs_in(signed, {}, moved_in(receipt.outcome))
+        # Each side of a deal has a receipt. Only the one that pays the leg counts, or one payment
+        # would have two proofs.
+        legs, _ = sides_of(raw, {}, moved_in(receipt.outcome))
         if signed is None or not legs or not verdict:
             raise Refused(RejectReason.BAD_PROOF, "the receipt does not prove a settled payment")
         expect(named_by(signed) == asked.commitment, "the payment does not refer to this request")

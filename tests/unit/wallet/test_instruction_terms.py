@@ -8,11 +8,14 @@ from msgspec import structs
 
 from tallystick import Badge, Deal, LocalSigner, PaymentRequest
 from tallystick.errors import NotSent
+from tallystick.network.proofs.payment_refs import refund_name, refunded
+from tallystick.network.wire.bounds import BLOCK_OUTCOMES_MAX
 from tallystick.network.wire.codec import Codec
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.transactions import Leg
 from tallystick.network.wire.transactions.instructions import InstructionOption
 from tallystick.wallet.core import instruction_builder, tx_builder
+from tallystick.wallet.core.authorization import satisfies
 from tallystick.wallet.core.deal import attempt_id
 from tallystick.wallet.core.payment_request import PaymentRequest2, Share
 from tallystick.wallet.core.text_token import ShortText
@@ -63,6 +66,22 @@ def test_a_wallet_that_knows_only_version_1_refuses_version_2(asked: PaymentRequ
 def test_an_inconsistent_request_is_refused(asked: PaymentRequest, message: str) -> None:
     with pytest.raises(NotSent, match=message):
         PaymentRequest.read(str(asked))
+
+
+@pytest.mark.parametrize(("lasts_ms", "is_enough"), [(3_000_000, True), (2_999_999, False)])
+def test_an_authorization_must_last_as_long_as_requested(lasts_ms: int, is_enough: bool) -> None:
+    asked = PaymentRequest2(2, *PLAIN, 3_600, (), b"", b"")
+    fields: Any = {"account": B, "id": bytes(32), "now_ms": 1, "capturer": A}
+    signed = instruction_builder.instruction(
+        TERMS, [Leg(B, A, "USD", 100)], settle_by_ms=2_000 + lasts_ms, **fields
+    )
+    assert satisfies(asked, signed, 2_000) is is_enough
+
+
+def test_a_refund_can_name_the_last_outcome_of_a_block() -> None:
+    last = BLOCK_OUTCOMES_MAX - 1
+    found = [refunded(refund_name(7, index, bytes(12))) for index in (last, last + 1)]
+    assert found == [(7, last), None]
 
 
 def test_terms_written_independently_match() -> None:
