@@ -45,9 +45,10 @@ Json = Annotated[bool, typer.Option("--json", help="Print the result as JSON.")]
 
 
 @books_app.callback()
-def _installed() -> None:
+def require_books() -> None:
+    """Exit with installation instructions if the `books` extra is not installed."""
     try:
-        import sqlalchemy  # noqa: F401
+        import sqlalchemy  # noqa: F401  # the import is the check
     except ModuleNotFoundError:
         typer.echo(books_install_hint(), err=True)
         raise typer.Exit(1) from None

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from tallystick.cli.books import Config, Json, books_install_hint
+from tallystick.cli.books import Config, Json, require_books
 from tallystick.cli.books_session import CommandError, reporting_errors, run_with_books
 from tallystick.cli.output import print_result
 
@@ -83,7 +83,7 @@ def access_log(
     as_json: Json = False,
 ) -> None:
     """Show the newest entries of an access log. Requires access to the books database."""
-    _require_books()
+    require_books()
     from tallystick.common.clock import unix_ms
     from tallystick.services.books.queries.access_log import AccessQuery, access_entries
     from tallystick.services.books.store.access_log import OPERATOR_AUTHOR, Access, append_access
@@ -122,7 +122,7 @@ def verify_access_log(
 
     Only --head detects that the whole log was rewritten or restored from an older backup.
     """
-    _require_books()
+    require_books()
     from tallystick.services.books.queries.access_log import verify_log
 
     async def work(books: "Books", _: "BooksConfig") -> None:
@@ -157,11 +157,3 @@ def _printable(line: str) -> str:
 
 def _moment(ms: int) -> str:
     return datetime.fromtimestamp(ms // 1000, UTC).isoformat()
-
-
-def _require_books() -> None:
-    try:
-        import sqlalchemy  # noqa: F401  # only checks that the books extra is installed
-    except ModuleNotFoundError:
-        typer.echo(books_install_hint(), err=True)
-        raise typer.Exit(1) from None

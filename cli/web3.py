@@ -5,7 +5,7 @@ from typing import Annotated
 
 import typer
 
-from tallystick.cli.books import books_install_hint
+from tallystick.cli.books import require_books
 from tallystick.cli.output import error_text, fail, print_result
 from tallystick.network.wire.errors import OperationalError
 
@@ -13,15 +13,7 @@ web3_app = typer.Typer(
     no_args_is_help=True,
     help="Serve assets and payments to Ethereum wallets, explorers and libraries.",
 )
-
-
-@web3_app.callback()
-def _installed() -> None:
-    try:
-        import sqlalchemy  # noqa: F401
-    except ModuleNotFoundError:
-        typer.echo(books_install_hint(), err=True)
-        raise typer.Exit(1) from None
+web3_app.callback()(require_books)
 
 
 @web3_app.command("run")

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from tallystick.cli.books import Config, Json, books_install_hint
+from tallystick.cli.books import Config, Json, require_books
 from tallystick.cli.books_session import CommandError, erased_ids, run_with_books
 from tallystick.cli.output import print_result
 from tallystick.common.atomic_files import check_writable, write_output
@@ -38,13 +38,7 @@ Person = Annotated[
 ]
 
 
-@people_app.callback()
-def _installed() -> None:
-    try:
-        import sqlalchemy  # noqa: F401
-    except ModuleNotFoundError:
-        typer.echo(books_install_hint(), err=True)
-        raise typer.Exit(1) from None
+people_app.callback()(require_books)
 
 
 @people_app.command("show")

@@ -177,16 +177,6 @@ def add_blocked(connection: Connection, hit: bytes, payment: BlockedPayment) -> 
         connection.execute(insert(BLOCKED), payment._asdict() | {"hit": hit})
 
 
-def blocked_payments(connection: Connection, hit: bytes) -> list[BlockedPayment]:
-    """Return the payments for which a hit was attested, oldest first.
-
-    Only the ledger knows whether an amount is still blocked, or ever was.
-    """
-    columns = (BLOCKED.c[name] for name in BlockedPayment._fields)
-    rows = select(*columns).filter_by(hit=hit).order_by(BLOCKED.c.attested_ms, BLOCKED.c.digest)
-    return [BlockedPayment(*row) for row in connection.execute(rows)]
-
-
 def next_step(states: Collection[HitState]) -> NextStep:
     """Return what to do with an amount that hits in these states have blocked.
 

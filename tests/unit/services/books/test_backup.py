@@ -34,6 +34,7 @@ from tallystick.services.personal_data.identifiers import account_mark, name_mar
 from tallystick.services.personal_data.key_upgrade import ALL_TABLES
 from tallystick.services.personal_data.vault import open_vault
 from tests.books.customers import BANK, two_customers
+from tests.unit.services.fraud.screening.screening_bank import blocked_payments
 
 only_sqlite = pytest.mark.parametrize("url", ["sqlite"], indirect=True)
 only_postgresql = pytest.mark.parametrize("url", ["postgresql"], indirect=True)
@@ -372,7 +373,7 @@ async def test_a_restore_reopens_later_hits_and_trusts_no_list(site, server, is_
 
     def screened(store, vault):
         hits = screening_hits.uncleared_hits(store, vault, BANK.bank, [account])
-        return [(it.state, screening_hits.blocked_payments(store, it.id)) for it in hits]
+        return [(it.state, blocked_payments(store, it.id)) for it in hits]
 
     async with site.running() as books:
         await books.database.keep(screening_lists.put_list, version, b"content")

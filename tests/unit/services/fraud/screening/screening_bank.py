@@ -6,13 +6,14 @@ from contextlib import asynccontextmanager
 from os import urandom
 from pathlib import Path
 
-from sqlalchemy import select
+from sqlalchemy import Connection, select
 
 from tallystick.services.books.database import Database
 from tallystick.services.books.read_snapshot import Books
 from tallystick.services.books.store.alert_tables import ALERTS
 from tallystick.services.books.store.alerts import details_of
-from tallystick.services.books.store.screening_hits import clear_hit
+from tallystick.services.books.store.screening_hits import BlockedPayment, clear_hit
+from tallystick.services.books.store.screening_tables import BLOCKED
 from tallystick.services.fraud.screening.bank_parties import PaymentToScreen
 from tallystick.services.fraud.screening.entries import ListEntry, SanctionsList
 from tallystick.services.fraud.screening.list_import import import_list
@@ -84,3 +85,10 @@ async def screening_bank(
         yield ScreeningBank(town, books, vault)
     finally:
         vault.close()
+
+
+def blocked_payments(connection: Connection, hit: bytes) -> list[BlockedPayment]:
+    """Return the payments for which a hit was attested, oldest first."""
+    columns = (BLOCKED.c[name] for name in BlockedPayment._fields)
+    rows = select(*columns).filter_by(hit=hit).order_by(BLOCKED.c.attested_ms, BLOCKED.c.digest)
+    return [BlockedPayment(*row) for row in connection.execute(rows)]

@@ -27,7 +27,7 @@ from tallystick.network.wire.transactions.controls import (
 from tallystick.network.wire.transactions.envelope import NO_ACCOUNT
 from tallystick.network.wire.transactions.instructions import Leg
 from tallystick.services.books.database import open_database
-from tallystick.services.books.store.screening_hits import blocked_payments, confirm_hit
+from tallystick.services.books.store.screening_hits import confirm_hit
 from tallystick.services.fraud import score_requests
 from tallystick.services.fraud.attestations import ScoreAttester
 from tallystick.services.fraud.monitoring.monitor import FEATURE_VERSION, RuleMonitor
@@ -36,7 +36,11 @@ from tallystick.wallet.keys.signers import LocalSigner
 from tests.books.ledgers import ALDER, BIRCH, CENTRAL, Town, town_genesis
 from tests.sim.crypto import spend_key
 from tests.unit.services.fraud.made import strict
-from tests.unit.services.fraud.screening.screening_bank import VARNIK, screening_bank
+from tests.unit.services.fraud.screening.screening_bank import (
+    VARNIK,
+    blocked_payments,
+    screening_bank,
+)
 from tests.unit.services.fraud.test_monitoring_rules import parsed, rule_file
 
 HOLD, REJECT = 2, 3

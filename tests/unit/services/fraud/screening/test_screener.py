@@ -29,7 +29,11 @@ from tallystick.services.personal_data import payee_directory
 from tallystick.services.personal_data.record_kinds import DataSubject
 from tests.books.ledgers import ALDER, BIRCH, Town
 from tests.unit.network.iso20022.samples import agent, document, one, party
-from tests.unit.services.fraud.screening.screening_bank import VARNIK, screening_bank
+from tests.unit.services.fraud.screening.screening_bank import (
+    VARNIK,
+    blocked_payments,
+    screening_bank,
+)
 
 CREDITOR_IBAN = "FR1420041010050500013M02606"
 OTHER = ListEntry("8", "organization", "Brineholm Bank", identifiers=("BRINFRPP",))
@@ -77,9 +81,7 @@ async def test_a_cleared_namesake_pays_until_the_entry_or_the_name_changes(
         ((alert, details),) = await bank.alerts()
         assert (alert.account, alert.title) == (people.own.account, "test")
         assert ("test 7: Dates of birth", "1961") in details.facts
-        (blocked,) = await database.read(
-            screening_hits.blocked_payments, bytes.fromhex(details.hit)
-        )
+        (blocked,) = await database.read(blocked_payments, bytes.fromhex(details.hit))
         assert (blocked.digest, blocked.amount_minor) == (alert.digest, 500)
         with pytest.raises(Refused):
             await database.keep(screening_hits.clear_hit, BIRCH, details.hit, 2)
