@@ -14,6 +14,7 @@ if _LISTENS:
     signal.signal(signal.SIGINT, signal.SIG_DFL)
 
 import sys
+from copy import copy
 from typing import Annotated
 
 import typer
@@ -112,6 +113,18 @@ def _mount_node() -> None:
     checkpoints.app.command("show")(operator_cli.show_checkpoint)
 
 
+def _app_for(words: list[str]) -> typer.Typer:
+    """Return `app` with only the group that a command line names, if it names one. Typer would
+    otherwise build every command's parser, which takes a quarter of the startup time.
+    """
+    named = [each for each in app.registered_groups if [each.name] == words[:1]]
+    if not named:
+        return app
+    reduced = copy(app)
+    reduced.registered_groups, reduced.registered_commands = named, []
+    return reduced
+
+
 def main() -> None:
     """Run the `tallystick` console script."""
     one_command()
@@ -121,7 +134,7 @@ def main() -> None:
     except KeyboardInterrupt:
         sys.exit(130)
     try:
-        app()
+        _app_for(sys.argv[1:])()
     except ModuleNotFoundError as error:
         if error.name != "plyvel":
             raise

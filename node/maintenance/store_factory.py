@@ -15,7 +15,7 @@ from tallystick.node.storage.encrypted_store import SealedStore
 from tallystick.node.storage.folder_lock import FolderLock
 from tallystick.node.storage.key_encryption_key import KEY_BYTES, KeyEncryption, KeyInMemory
 from tallystick.node.storage.keyring import FILES, Keyring, is_sealed
-from tallystick.node.storage.leveldb import LevelStore
+from tallystick.node.storage.leveldb import WRITE_BUFFER_BYTES, LevelStore
 from tallystick.node.storage.store_factory import NodeStore, sealed_store
 
 MOVED: Final = (*FILES, "ledger")
@@ -53,20 +53,21 @@ def open_new(folder: Path, keys: Keys) -> NodeStore:
     below = LevelStore(folder)
     if not keys:
         return below
-    return _sealed(
-        below,
-        lambda: (
-            Keyring.open(folder, keys) if is_sealed(folder) else Keyring.create(folder, keys[0])
-        ),
-    )
+    return _sealed(below, lambda: _keyring_in(folder, keys))
 
 
-def scratch_in(folder: Path) -> NodeStore:
+def scratch_in(folder: Path, write_buffer_bytes: int = WRITE_BUFFER_BYTES) -> NodeStore:
     """Create an empty temporary database, encrypted with a key that is lost when the process
-    exits.
+    exits. Its writes are therefore not synced.
     """
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-    return open_new(folder, [KeyInMemory(os.urandom(KEY_BYTES), "this process")])
+    below = LevelStore(folder, write_buffer_bytes, durable=False)
+    key = KeyInMemory(os.urandom(KEY_BYTES), "this process")
+    return _sealed(below, lambda: _keyring_in(folder, [key]))
+
+
+def _keyring_in(folder: Path, keys: Keys) -> Keyring:
+    return Keyring.open(folder, keys) if is_sealed(folder) else Keyring.create(folder, keys[0])
 
 
 def _sealed(below: LevelStore, ring: Callable[[], Keyring]) -> SealedStore:

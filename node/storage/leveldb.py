@@ -68,13 +68,15 @@ class LevelStore:
         create: bool = True,
         held: FolderLock | None = None,
         mostly_absent: bytes = b"",
+        durable: bool = True,
     ) -> None:
         """Open or create the database in the `ledger` subfolder of the data folder, and lock the
         data folder.
 
         A caller that already holds the lock passes it as `held`. `mostly_absent` is the prefix of a
         table in which most lookups miss; `lacking` answers for that table from an in-memory Bloom
-        filter. Raises `OperationalError` if the folder is in use, the database is damaged, or it
+        filter. A database that is never opened again may set `durable` to False, which skips
+        syncing. Raises `OperationalError` if the folder is in use, the database is damaged, or it
         does not exist and `create` is False.
         """
         path = folder / "ledger"
@@ -82,6 +84,7 @@ class LevelStore:
             raise OperationalError(f"there is no ledger in {folder}")
         self._lock = held or FolderLock(folder)
         self._lock_is_ours = held is None
+        self._durable = durable
         self._overlay = Overlay()
         self._filter = NameFilter(mostly_absent) if mostly_absent else None
         self._exporting = threading.Lock()
@@ -172,7 +175,7 @@ class LevelStore:
                 self._note(self._filter, pairs)
             rows = self._files.put(pairs)
             # Without `transaction`, plyvel writes a partial batch if this block raises.
-            with self._db.write_batch(transaction=True, sync=True) as batch:
+            with self._db.write_batch(transaction=True, sync=self._durable) as batch:
                 put, delete = batch.put, batch.delete
                 for key, value in rows.items():
                     if value is None:

@@ -2,6 +2,7 @@
 
 All three run as commands on the same encrypted ledger, so their times include startup. CPU time
 includes the workers. It is the better measure on a busy machine, where a speed-up cannot show.
+The history is a quarter of a year, because startup would dominate a shorter one.
 """
 
 import argparse
@@ -9,6 +10,7 @@ import json
 import resource
 import subprocess
 import time
+from operator import itemgetter
 from pathlib import Path
 from typing import Any
 
@@ -25,6 +27,7 @@ COMMANDS = {
     TWO: ("audit", "replay", "--workers", "2"),
 }
 ONE_BLOCK = (*COMMANDS[ONE], "--to", "1")
+SEGMENT_DAYS = 4
 
 
 def _children_cpu_s() -> float:
@@ -39,16 +42,31 @@ def _timed(words: tuple[str, ...], config: Path) -> dict[str, float]:
     seconds, cpu_s = time.monotonic() - began_s, _children_cpu_s() - began_cpu_s
     if done.returncode:
         raise ScriptError(f"{' '.join(words)} failed:\n{done.stdout}{done.stderr}")
-    count = json.loads(done.stdout)["transactions"]
-    return {"transactions": count, "seconds": seconds, "cpu_seconds": cpu_s}
+    report = json.loads(done.stdout)
+    return {
+        "transactions": report["transactions"],
+        "seconds": seconds,
+        "cpu_seconds": cpu_s,
+        "segment_cpu_seconds": sum(each["cpu_seconds"] for each in report.get("segments", ())),
+    }
 
 
 def measure(folder: Path, options: argparse.Namespace) -> dict[str, Any]:
-    """Generate a month, and time each command on it. Startup is the time to replay one block."""
-    month = generate_month(folder / "network", options.people)
+    """Generate a history, and time each command on it. Of several rounds, each command's median
+    run counts. Startup is the time to replay one block.
+    """
+    segments = -(-options.days // SEGMENT_DAYS)
+    month = generate_month(folder / "network", options.people, options.days, segments)
     _timed(ONE_BLOCK, month.config)  # the first open also recovers the database's log
     startup_s = _timed(ONE_BLOCK, month.config)["seconds"]
-    runs = {name: _timed(words, month.config) for name, words in COMMANDS.items()}
+    rounds = [
+        {name: _timed(words, month.config) for name, words in COMMANDS.items()}
+        for _ in range(options.rounds)
+    ]
+    runs = {
+        name: sorted((each[name] for each in rounds), key=itemgetter("seconds"))[len(rounds) // 2]
+        for name in COMMANDS
+    }
     if len({run["transactions"] for run in runs.values()}) != 1:
         raise ScriptError(f"the commands executed different numbers of transactions: {runs}")
     for run in runs.values():
@@ -60,6 +78,7 @@ def measure(folder: Path, options: argparse.Namespace) -> dict[str, Any]:
         "startup_seconds": startup_s,
         "speed_up": one_s / two_s,
         "speed_up_after_startup": (one_s - startup_s) / (two_s - startup_s),
+        "contention": runs[TWO]["segment_cpu_seconds"] / runs[ONE]["segment_cpu_seconds"],
     }
 
 
@@ -69,7 +88,8 @@ def table(result: dict[str, Any]) -> Table:
         "command", "per second", "ratio", "per CPU second", "CPU ratio", "cores used",
         title=f"Re-executing {result['runs'][VERIFY]['transactions']:,} transactions",
         caption=f"Two workers are {result['speed_up']:.2f} times as fast as one, and "
-        f"{result['speed_up_after_startup']:.2f} times after {result['startup_seconds']:.1f} s of startup.",
+        f"{result['speed_up_after_startup']:.2f} times after {result['startup_seconds']:.1f} s of startup. "
+        f"The same segments take {result['contention']:.2f} times the CPU on two busy cores.",
     )  # fmt: skip
     for name, run in result["runs"].items():
         shown.add_row(
@@ -86,8 +106,12 @@ def table(result: dict[str, Any]) -> Table:
 def main(words: list[str]) -> int:
     parser = argparse.ArgumentParser(prog="bench replay", description=__doc__.splitlines()[0])
     parser.add_argument("--people", type=int, default=1_000, help="size of the simulated town")
+    parser.add_argument("--days", type=int, default=90, help="length of the history")
+    parser.add_argument("--rounds", type=int, default=1, help="runs of each command")
     parser.add_argument("--json", type=Path, metavar="FILE", help="also write the results to FILE")
     options = parser.parse_args(words)
-    if options.people < 10:
-        parser.error("--people must be at least 10")
+    if options.people < 10 or options.days <= SEGMENT_DAYS or options.rounds < 1:
+        parser.error(
+            f"--people must be at least 10, --days more than {SEGMENT_DAYS}, and --rounds at least 1"
+        )
     return show(measure, table, options)

@@ -3,6 +3,7 @@
 Nothing here is trusted or verified; pass the blocks to `certified_blocks.CertifiedChain`.
 """
 
+from bisect import bisect_left
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
@@ -32,6 +33,8 @@ from tallystick.node.maintenance.verify.checked_reads import (
 
 GAP_SCAN_MAX: Final = 10_000
 """Maximum number of heights to examine when looking for the end of a gap."""
+SAMPLES: Final = 16
+"""Blocks that are read to estimate the size of a range in a database."""
 
 
 class StoredBlock(NamedTuple):
@@ -51,6 +54,22 @@ class _Range:
     last: int
     open: Callable[[], Callable[[bytes], bytes | None]]
     """Opens the source and returns its row lookup."""
+    size_bytes: int | None = None
+    """The size of an archive file."""
+
+    def bytes_between(self, first: int, last: int) -> int:
+        """Estimate the size of the blocks that this source has between two heights."""
+        heights = range(max(first, self.first), min(last, self.last) + 1)
+        if not heights:
+            return 0
+        if self.size_bytes is not None:
+            return self.size_bytes * len(heights) // (self.last - self.first + 1)
+        step = -(-len(heights) // SAMPLES)
+        sampled, lookup, size = heights[step // 2 :: step], self.open(), 0
+        for height in sampled:
+            with _unless_damaged():
+                size += len(lookup(schema.at_height(schema.BLOCK, height)) or b"")
+        return size * len(heights) // len(sampled)
 
 
 @dataclass(slots=True)
@@ -99,7 +118,8 @@ class History:
                 chain = block_record(row or b"").header.chain
                 self._check_chain(str(archive.folder), chain)
         self._ranges += [
-            _Range(str(file.path), file.first, file.last, partial(lookup, file)) for file in files
+            _Range(str(file.path), file.first, file.last, partial(lookup, file), _size_of(file))
+            for file in files
         ]
 
     def add_snapshots(self, snapshots: Sequence[Snapshot]) -> None:
@@ -116,6 +136,23 @@ class History:
                 f"{name} belongs to a different network (chain {chain}) than the genesis file "
                 f"(chain {expected}). Use the genesis file of the network that it comes from"
             )
+
+    def estimated_bytes(self, bounds: Sequence[tuple[int, int]]) -> list[int]:
+        """Estimate the size of the blocks in each of ascending, disjoint (first, last) ranges.
+
+        The work of executing blocks is roughly proportional to their size, whereas their number
+        says little, because an idle network also produces blocks.
+        """
+        lasts, sizes, covered = [last for _, last in bounds], [0] * len(bounds), 0
+        for source in sorted(self._ranges, key=lambda each: each.first):
+            begin = max(source.first, covered + 1)
+            for at in range(bisect_left(lasts, begin), len(bounds)):
+                first, last = bounds[at]
+                if first > source.last:
+                    break
+                sizes[at] += source.bytes_between(max(first, begin), last)
+            covered = max(covered, source.last)
+        return sizes
 
     def blocks(self, first: int) -> Iterator[StoredBlock]:
         """Yield consecutive blocks from height `first`, each from the first source that has a
@@ -195,6 +232,13 @@ class _Reader:
             )
             faults.append(Problem(Kind.MISSING_BLOCKS, height, what, source.name))
         return None, faults
+
+
+def _size_of(file: ArchiveFile) -> int:
+    try:
+        return file.path.stat().st_size
+    except OSError:
+        return 0  # the replay reports the file when it reads it
 
 
 class _OtherNetwork(OperationalError):

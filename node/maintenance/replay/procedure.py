@@ -23,7 +23,7 @@ from tallystick.node.maintenance.replay.segment_feed import (
     SegmentResult,
     SnapshotOutput,
 )
-from tallystick.node.maintenance.replay.state_snapshots import State
+from tallystick.node.maintenance.replay.state_snapshots import State, StoredState
 from tallystick.node.maintenance.replay.workers import (
     ATTEMPTS_MAX,
     Transport,
@@ -103,8 +103,7 @@ class ParallelReplay:
         pool = WorkerPool(self.connect, size)
         try:
             while True:
-                due = [segment for segment in plan if segment not in self._results]
-                due.sort(key=lambda segment: segment.first - segment.last)  # longest first
+                due = self._longest_first([each for each in plan if each not in self._results])
                 self._blocks += sum(segment.last - segment.first + 1 for segment in due)
                 await asyncio.gather(*(self._execute(pool, segment) for segment in due))
                 self._note_wrong_states(plan)
@@ -137,6 +136,17 @@ class ParallelReplay:
         heights = sorted(height for height in starts if height >= lowest)
         ends = [*heights[1:], last]
         return [Segment(starts[at], end) for at, end in zip(heights, ends, strict=True)]
+
+    def _longest_first(self, segments: list[Segment]) -> list[Segment]:
+        """Order segments so that no worker is left with a long one at the end.
+
+        A segment that ends at a ledger's state comes first, because the comparison scans every id
+        that the ledger has not pruned.
+        """
+        sizes = self.history.estimated_bytes([(each.first, each.last) for each in segments])
+        ledgers = {each.height for each in self.history.states if isinstance(each, StoredState)}
+        ranks = {s: (s.last in ledgers, size) for s, size in zip(segments, sizes, strict=True)}
+        return sorted(segments, key=ranks.__getitem__, reverse=True)
 
     def _note_wrong_states(self, plan: list[Segment]) -> None:
         """Record the states that this round has shown to be wrong.

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass
 from hashlib import blake2b
-from itertools import islice
+from itertools import chain, islice
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any, Final
@@ -21,7 +21,7 @@ import msgspec
 from tallystick.contracts.protocol_levels import NEWEST, too_new
 from tallystick.network.proofs.quorum_certificates import Verify
 from tallystick.network.proofs.receipts import EPOCH_STEP
-from tallystick.network.wire.errors import InvariantError, OperationalError, present
+from tallystick.network.wire.errors import InvariantError, OperationalError, Refused, present
 from tallystick.network.wire.genesis import GENESIS
 from tallystick.network.wire.transactions import RaiseLevel
 from tallystick.network.wire.transactions.codec import body_ids
@@ -32,7 +32,7 @@ from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.ledger.pruning_boundary import HORIZON
 from tallystick.node.core.mempool.admission import BodyChecker
 from tallystick.node.core.ports import Pairs
-from tallystick.node.maintenance.backup_segments import Row
+from tallystick.node.maintenance.backup_segments import SEGMENT, Row
 from tallystick.node.maintenance.ports import WritableStore
 from tallystick.node.maintenance.replay.certified_blocks import CertifiedChain
 from tallystick.node.maintenance.replay.problems import Kind, Problem, ProblemFound
@@ -134,15 +134,24 @@ class SegmentExecutor:
         self._store.write([head_rows(head)])
         return None
 
-    def load(self, rows: Sequence[Row]) -> str | None:
-        """Store rows of the starting state. Expired rows are dropped here as they are in the
-        comparison, so that one cannot overwrite a live row unnoticed.
-        """
-        live = [row for row in rows if self._live.has(*row)]
+    def load(self, chunk: bytes) -> str | None:
+        """Store encoded rows of the starting state."""
+        live = self._live_in(chunk)
+        if isinstance(live, str):
+            return live
         fault = self._malformed(live)
         if fault is None:
             self._store.write([dict(live)])
         return fault
+
+    def _live_in(self, chunk: bytes) -> list[Row] | str:
+        """Decode rows, or return why that failed. Loading and comparing both drop expired rows
+        here, so that one cannot overwrite a live row unnoticed.
+        """
+        try:
+            return [row for row in SEGMENT.decode(chunk) if self._live.has(*row)]
+        except Refused as refused:
+            return f"cannot decode its rows: {refused.detail}"
 
     def _malformed(self, rows: Iterable[Row]) -> str | None:
         for key, value in rows:
@@ -245,9 +254,11 @@ class SegmentExecutor:
             return str(damaged)
         return None
 
-    def compare(self, rows: Sequence[Row]) -> str | None:
-        """Add rows of the claimed state."""
-        live = [row for row in rows if self._live.has(*row)]
+    def compare(self, chunk: bytes) -> str | None:
+        """Add encoded rows of the claimed state."""
+        live = self._live_in(chunk)
+        if isinstance(live, str):
+            return live
         if self._claimed is None:
             self._sum += self._fingerprint(live)
         else:
@@ -258,7 +269,9 @@ class SegmentExecutor:
         """Return descriptions of the differences, or an empty list if the states are equal."""
         vague = ["it has duplicate rows, or rows of other tables"]
         if self._claimed is None:
-            return [] if self._sum == sum(map(self._fingerprint, self._rows)) else vague
+            rows = chain.from_iterable(map(self._store.scan, TABLES))
+            ours = self._fingerprint(row for row in rows if self._live.has(*row))
+            return [] if self._sum == ours else vague
         found = differences(self._claimed, self._store, self._live)
         return list(islice(found, DIFFERENCES_MAX)) or vague
 

@@ -10,7 +10,6 @@ from pathlib import Path
 from typing import Any, Final, TypeVar
 
 from tallystick.network.wire.errors import OperationalError
-from tallystick.node.maintenance.backup_segments import Row
 from tallystick.node.maintenance.replay.history import History
 from tallystick.node.maintenance.replay.problems import Kind, Problem, ProblemFound
 from tallystick.node.maintenance.replay.segment import Position
@@ -86,9 +85,11 @@ class SegmentFeed:
         return result
 
     def _accuse(self, state: State, faults: Sequence[str]) -> None:
+        """Record that a state is unusable. One that was deleted meanwhile is not a problem."""
         prefix = f"the state after block {state.height} is wrong: "
         self._result.wrong_states[state] = [
-            Problem(Kind.WRONG_STATE, state.height, prefix + fault, state.name) for fault in faults
+            Problem(Kind.WRONG_STATE, state.height, prefix + fault, state.name)
+            for fault in (faults if state.exists else ())
         ]
 
     async def _checked(self, method: str, *arguments: object) -> None:
@@ -103,8 +104,8 @@ class SegmentFeed:
             return True
         try:
             await self._checked("begin", _read(state.head), state.height)
-            for rows in _rows_of(state):
-                await self._checked("load", rows)
+            for chunk in _chunks_of(state):
+                await self._checked("load", chunk)
             await self._checked("open")
         except _WrongState as wrong:
             self._accuse(state, [str(wrong)])
@@ -114,8 +115,8 @@ class SegmentFeed:
     async def _differences(self, state: State, in_detail: bool) -> list[str]:
         try:
             await self._checked("begin_comparison", _read(state.head), in_detail)
-            for rows in _rows_of(state):
-                await self._checked("compare", rows)
+            for chunk in _chunks_of(state):
+                await self._checked("compare", chunk)
         except _WrongState as wrong:
             return [str(wrong)]
         found: list[str] = await self.worker.call("end_comparison")
@@ -199,7 +200,7 @@ def _read(read: Callable[[], T]) -> T:
         raise _WrongState(str(error)) from None
 
 
-def _rows_of(state: State) -> Iterator[list[Row]]:
-    batches = state.rows()
-    while (rows := _read(lambda: next(batches, None))) is not None:
-        yield rows
+def _chunks_of(state: State) -> Iterator[bytes]:
+    chunks = state.chunks()
+    while (chunk := _read(lambda: next(chunks, None))) is not None:
+        yield chunk

@@ -7,7 +7,7 @@ files. It is written under another name and renamed when complete. Snapshots are
 
 import re
 import shutil
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from hashlib import sha256
 from pathlib import Path
@@ -117,9 +117,16 @@ class State(Protocol):
     @property
     def height(self) -> int: ...
 
+    @property
+    def exists(self) -> bool:
+        """False if it was deleted, as a running observer does to stay within its size limit."""
+        ...
+
     def head(self) -> Head: ...
 
-    def rows(self) -> Iterator[list[Row]]: ...
+    def chunks(self) -> Iterator[bytes]:
+        """Yield the rows as encoded by `SEGMENT`, unchecked, so that a worker decodes them."""
+        ...
 
 
 @dataclass(eq=False, slots=True)
@@ -129,6 +136,7 @@ class StoredState:
     name: str
     height: int
     store: Store
+    exists: bool = True
 
     def head(self) -> Head:
         try:
@@ -140,9 +148,9 @@ class StoredState:
         except (Damaged, Refused) as error:
             raise OperationalError(f"its last block or a validator set: {error}") from None
 
-    def rows(self) -> Iterator[list[Row]]:
+    def chunks(self) -> Iterator[bytes]:
         for table in TABLES:
-            yield from batched(self.store.scan(table))
+            yield from map(SEGMENT.encode, batched(self.store.scan(table)))
 
 
 @dataclass(eq=False, slots=True)
@@ -161,17 +169,30 @@ class Snapshot:
     def name(self) -> str:
         return str(self.path)
 
+    @property
+    def exists(self) -> bool:
+        try:
+            return self.path.exists()
+        except OSError:
+            return True  # it is there, but unreadable
+
     def head(self) -> Head:
-        return self._read(_HEAD_FILE, _HEAD_CODEC).head
+        return self._read(_HEAD_FILE, _HEAD_CODEC.decode).head
+
+    def chunks(self) -> Iterator[bytes]:
+        return self._row_files(bytes)
 
     def rows(self) -> Iterator[list[Row]]:
-        for number in range(self._read(_HEAD_FILE, _HEAD_CODEC).row_files):
-            yield self._read(f"rows-{number:06}.seg", SEGMENT)
+        return self._row_files(SEGMENT.decode)
+
+    def _row_files(self, decode: Callable[[bytes], T]) -> Iterator[T]:
+        for number in range(self._read(_HEAD_FILE, _HEAD_CODEC.decode).row_files):
+            yield self._read(f"rows-{number:06}.seg", decode)
 
     def size_bytes(self) -> int:
         return sum(file.stat().st_size for file in self.path.iterdir())
 
-    def _read(self, name: str, codec: Codec[T]) -> T:
+    def _read(self, name: str, decode: Callable[[bytes], T]) -> T:
         path = self.path / name
         try:
             with path.open("rb") as file:
@@ -179,7 +200,7 @@ class Snapshot:
             digest = sha256(data).digest()
             if self._hashes.setdefault(name, digest) != digest:
                 raise OperationalError(f"{path} changed during the replay")
-            return codec.decode(open_segment(path, data, self.keys))
+            return decode(open_segment(path, data, self.keys))
         except OSError as error:
             raise OperationalError(f"{path}: {error.strerror}") from None
         except Refused as refused:

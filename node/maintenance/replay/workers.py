@@ -1,6 +1,7 @@
 """Worker processes for a replay, and the pool that replaces those that die."""
 
 import asyncio
+import gc
 import multiprocessing
 import os
 import signal
@@ -158,6 +159,7 @@ def _begin(genesis: bytes, check_vote: Verify, folder: str) -> None:
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # the coordinator handles Ctrl-C
     threading.Thread(target=_exit_with_parent, daemon=True).start()
     _executor.append(SegmentExecutor(genesis, check_vote, folder))
+    gc.freeze()  # collections, including those at exit, skip the imported modules
 
 
 def _exit_with_parent() -> None:

@@ -20,11 +20,12 @@ from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.accounts import decode_row
 from tallystick.node.core.ledger.block_record import BLOCK_RECORD, BlockRecord
 from tallystick.node.maintenance.prune.archive import Archive
+from tallystick.node.maintenance.replay import history as history_module
 from tallystick.node.maintenance.replay import segment
 from tallystick.node.maintenance.replay.history import History
 from tallystick.node.maintenance.replay.problems import Kind
 from tallystick.node.maintenance.replay.procedure import ParallelReplay, ReplayReport, Status
-from tallystick.node.maintenance.replay.segment_feed import SnapshotOutput
+from tallystick.node.maintenance.replay.segment_feed import Segment, SnapshotOutput
 from tallystick.node.maintenance.replay.snapshot_keeper import thin
 from tallystick.node.maintenance.replay.state_snapshots import (
     Snapshot,
@@ -395,3 +396,58 @@ def test_thinning_keeps_the_newest_snapshot_and_spreads_the_rest(tmp_path: Path)
     heights = [0, *(snapshot.height for snapshot in snapshots_in(tmp_path))]
     assert (len(heights), heights[-1]) == (5, 32)
     assert max(map(int.__sub__, heights[1:], heights)) <= 16
+
+
+def test_segments_start_in_order_of_size_after_the_one_that_ends_at_the_ledger(
+    sources: Sources, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(history_module, "SAMPLES", 10_000)
+    events: list[str] = []
+    *others, final = (each for each, _, _ in sources.replay(on_event=events.append).segments)
+
+    def size(each: Segment) -> int:
+        heights = range(each.first, each.last + 1)
+        return sum(len(sources.rows[schema.at_height(schema.BLOCK, at)]) for at in heights)
+
+    expected = [final, *sorted(others, key=size, reverse=True)]
+    assert [each.partition(":")[0] for each in events] == [*map(str, expected)]
+
+
+def test_sizes_are_estimated_from_samples_and_files_and_count_each_block_once(
+    sources: Sources, tmp_path: Path
+) -> None:
+    last = sources.history().height
+    for at in range(1, last + 1):
+        sources.change_block(at, bodies=(bytes(50_000 if at <= 4 else 10_000),))
+    bounds, history = [(1, 4), (5, 10), (11, last)], sources.history()
+    expected = pytest.approx([200_000, 60_000, (last - 10) * 10_000], rel=0.3)
+    assert history.estimated_bytes(bounds) == expected
+    sources.archive(tmp_path / "archive", 1, 4)
+    archive, archived = sources.archive(tmp_path / "archive", 5, last), History(history.genesis)
+    for each in (history, archived):
+        each.add_archive(archive)
+        assert each.estimated_bytes(bounds) == expected
+
+
+def test_a_snapshot_that_the_observer_deletes_meanwhile_is_not_a_problem(sources: Sources) -> None:
+    history = sources.history()
+    shutil.rmtree(sources.snapshots[2].path)
+    report = sources.replay(history)
+    assert (report.problems, len(report.segments)) == ((), len(sources.snapshots) + 1)
+    assert is_complete(report, sources)
+
+
+@pytest.mark.parametrize(("content", "fault"), [(b"\xc1", "cannot decode"), (None, "No such file")])
+def test_a_partly_restored_snapshot_is_named(
+    sources: Sources, content: bytes | None, fault: str
+) -> None:
+    snapshot = sources.snapshots[2]
+    file = snapshot.path / "rows-000000.seg"
+    file.unlink()
+    if content is not None:
+        file.write_bytes(content)
+    report = sources.replay()
+    assert [(each.source, fault in each.what) for each in report.problems] == [
+        (snapshot.name, True)
+    ]
+    assert is_complete(report, sources)
