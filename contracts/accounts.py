@@ -15,7 +15,9 @@ from tallystick.contracts import outcomes
 from tallystick.contracts.authorization import may_open_accounts, may_replace_keys
 from tallystick.contracts.limit_author import after_key_replacement
 from tallystick.contracts.outcomes import Decision, settled
+from tallystick.contracts.roles import holder_of
 from tallystick.contracts.state import Account, WorkingSet
+from tallystick.network.proofs.governance_records import FREEZE_AUTHORITY
 from tallystick.network.wire.genesis import account_id
 from tallystick.network.wire.ids import ParticipantId
 from tallystick.network.wire.transactions import OpenAccount, ReplaceKeys
@@ -49,10 +51,14 @@ def replace_keys(working: WorkingSet, transaction: ReplaceKeys, account: Account
     transaction.
 
     Rejects with NOT_PERMITTED if that account (`transaction.holder`) does not exist or the sender
-    (`account`) may not change it.
+    (`account`) may not change it. Only the freeze authority replaces its own keys, or its bank
+    could lift its orders. If they are lost, the governor assigns the role to another account.
     """
     holder = working.accounts[transaction.holder]
     if holder is None or not may_replace_keys(account, holder):
+        return outcomes.NOT_PERMITTED
+    is_by_bank = working.level.controls and account is not holder
+    if is_by_bank and transaction.holder == holder_of(working, FREEZE_AUTHORITY):
         return outcomes.NOT_PERMITTED
     holder.keys, holder.threshold = transaction.keys, transaction.threshold
     working.changed[transaction.holder] = holder

@@ -145,3 +145,10 @@ def test_an_endorsement_must_be_current_exact_and_from_another_person(flaw: str)
     s.expect(s.endorse(s.deputy, other if flaw == "other change" else change))
     s.skip_to(s.now_ms + 30_000 * (flaw == "expired"))
     s.expect((change, "SETTLED" if flaw == "none" else "ENDORSEMENT_MISSING"))
+
+
+def test_the_bank_that_hosts_the_freeze_authority_cannot_take_it_over() -> None:
+    s = Scenario(4)
+    s.expect(s.assign(s.governor, "freeze-authority", s.savings))
+    s.expect((s.rekey(s.savings, by=s.alder), "NOT_PERMITTED"), s.rekey(s.savings, 98))
+    s.expect(s.assign(s.governor, "freeze-authority", s.authority), s.rekey(s.savings, by=s.alder))
