@@ -22,7 +22,7 @@ from tallystick.contracts.aml.controls import Credit
 from tallystick.contracts.aml.evaluation import apply_review_rule
 from tallystick.contracts.aml.measures import RESTRICTION_RULE
 from tallystick.contracts.aml.measures.definition import Attempt
-from tallystick.contracts.aml.profile import STOPS_DEBITS, Profile, RowFinding, judge_rows
+from tallystick.contracts.aml.profile import STOPS_DEBITS, Profile, RowFinding
 from tallystick.contracts.aml.rolling_window import Window
 from tallystick.contracts.aml.rule_outcome import ALLOW, HOLD, REJECT
 from tallystick.contracts.fraud_score import apply_fraud_score
@@ -30,7 +30,6 @@ from tallystick.contracts.restrictions import block_screening_hit
 from tallystick.contracts.state import Account, WorkingSet
 from tallystick.network.proofs.aml_findings import Unit
 from tallystick.network.proofs.receipts import Finding
-from tallystick.network.wire.errors import present
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Instruction, Payment, Transfer
 from tallystick.network.wire.transactions.controls import RestrictionFlag
@@ -92,7 +91,7 @@ def clear_debit(
 def _apply_profile(
     working: WorkingSet, cleared: Clearance, profile: Profile, attempt: Attempt, spare_minor: int
 ) -> None:
-    verdict = judge_rows(profile.outgoing, attempt)
+    verdict = profile.judge(profile.rules.outgoing, attempt)
     if profile.flags:
         action = HOLD if profile.flags & RestrictionFlag.REVIEW else ALLOW
         if profile.flags & STOPS_DEBITS or 0 <= spare_minor < profile.blocked_minor:
@@ -115,9 +114,8 @@ def debit_now(
 ) -> None:
     """Debit and count a cleared payment that settles immediately."""
     window = debtor.window(asset) or Window(working.hour, 0, 0)
-    debtor.set_balance(asset, debtor.balance(asset) - attempt.amount_minor)
+    working.add_balance(name, asset, -attempt.amount_minor)
     debtor.set_window(asset, window.with_payment(working.hour, attempt.amount_minor))
-    working.changed[name] = debtor
     profile = working.controls.profiles[name, asset]
     if profile is not None:
         profile.count_sent(attempt)
@@ -125,15 +123,8 @@ def debit_now(
 
 def deliver(working: WorkingSet, credit: Credit) -> None:
     """Add a credit that `Controls.admit` has accepted to its account's balance."""
-    add_to_balance(working, credit)
+    working.add_balance(credit.creditor, credit.asset, credit.amount_minor)
     working.controls.delivered(credit)
-
-
-def add_to_balance(working: WorkingSet, credit: Credit) -> None:
-    """Add a credit that `Controls.admit_now` has accepted to its account's balance."""
-    creditor = present(working.accounts[credit.creditor], "a payee's account does not exist")
-    creditor.set_balance(credit.asset, creditor.balance(credit.asset) + credit.amount_minor)
-    working.changed[credit.creditor] = creditor
 
 
 def is_debit_stopped(

@@ -79,9 +79,8 @@ def hold(working: WorkingSet, payment: Payment, debtor: Account) -> Decision:
     name, code, amount_minor = payment.account, payment.asset, payment.amount_minor
     if not working.may_reserve(name, debtor):
         return rejected(RejectReason.TOO_MANY_WAITING)
-    debtor.set_balance(code, debtor.balance(code) - amount_minor)
+    working.add_balance(name, code, -amount_minor)
     debtor.began += 1
-    working.changed[name] = debtor
     key = waiting_key(debtor.participant, working.taken[name + payment.id])
     # Both payer and payee can read this reason, so it is generic. The rule that fired appears only
     # in the blinded findings, to avoid tipping off the customer.
@@ -89,7 +88,7 @@ def hold(working: WorkingSet, payment: Payment, debtor: Account) -> Decision:
     if not working.level.controls:
         working.written[key] = WAITING_RECORD.encode(WaitingRecord(1, *fields))
         return held(_ASKED, ())
-    working.controls.of_account(name).reserve(code, amount_minor)
+    working.controls.reserve(name, code, amount_minor)
     due = schedule(working, payment.valid_until_ms, key)
     working.written[key] = WAITING_RECORD.encode(WaitingRecord2(2, *fields, (), due))
     return interim(Status.HELD, _ASKED)
@@ -207,14 +206,12 @@ def move_funds(working: WorkingSet, ending: PendingResolution) -> ResolvedPaymen
     payer.ended += 1
     working.changed[payment.account] = payer
     if isinstance(ending.record, WaitingRecord2):
-        working.controls.of_account(payment.account).reserve(code, -held_minor)
+        working.controls.reserve(payment.account, code, -held_minor)
     name = payment.creditor if reason is None else payment.account
     if reason is None and working.level.controls:
         deliver(working, Credit(payment.account, name, code, held_minor))
     else:
-        paid = present(working.accounts[name], "an account of a held payment does not exist")
-        paid.set_balance(code, paid.balance(code) + held_minor)
-        working.changed[name] = paid
+        working.add_balance(name, code, held_minor)
     number, moved = (0, (held_minor,)) if reason is None else (reason.number, ())
     raw = ending.record.payment
     return ResolvedPayment(ending.digest, raw, payment, int(status), number, ending.cause, moved)

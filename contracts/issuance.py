@@ -36,8 +36,7 @@ def issue(working: WorkingSet, transaction: Issue, issuer: Account) -> Decision:
         return outcomes.UNKNOWN_ASSET
     if not may_issue(issuer, asset):
         return outcomes.NOT_ISSUER
-    creditor = working.accounts[transaction.creditor]
-    if creditor is None:
+    if working.accounts[transaction.creditor] is None:
         return outcomes.UNKNOWN_CREDITOR
     supply_minor = asset.supply_minor + amount_minor
     if supply_minor > asset.supply_cap_minor:
@@ -54,8 +53,7 @@ def issue(working: WorkingSet, transaction: Issue, issuer: Account) -> Decision:
             return outcomes.DECLINED
         working.controls.delivered(credit)
 
-    creditor.set_balance(code, creditor.balance(code) + amount_minor)
-    working.changed[transaction.creditor] = creditor
+    working.add_balance(transaction.creditor, code, amount_minor)
     working.assets[code] = replace(asset, supply_minor=supply_minor)
     working.issued[code] = working.issued.get(code, 0) + amount_minor
     return outcomes.SETTLED
@@ -79,11 +77,10 @@ def redeem(working: WorkingSet, transaction: Redeem, issuer: Account) -> Decisio
     if is_debit_stopped(working, transaction.account, code, spare_minor, reviewed=False):
         return outcomes.DECLINED
 
-    issuer.set_balance(code, spare_minor)
+    working.add_balance(transaction.account, code, -amount_minor)
     # The hourly totals leave this debit out, so statements prove it with these counters.
     issuer.began += 1
     issuer.ended += 1
-    working.changed[transaction.account] = issuer
     working.assets[code] = replace(asset, supply_minor=asset.supply_minor - amount_minor)
     working.issued[code] = working.issued.get(code, 0) - amount_minor
     return outcomes.SETTLED

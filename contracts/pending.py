@@ -78,8 +78,8 @@ def begin(
     name = instruction.account
     reserved = () if state is PendingState.QUEUED else tuple(instruction.totals().items())
     for asset, amount_minor in reserved:
-        debtor.set_balance(asset, debtor.balance(asset) - amount_minor)
-        working.controls.of_account(name).reserve(asset, amount_minor)
+        working.add_balance(name, asset, -amount_minor)
+        working.controls.reserve(name, asset, amount_minor)
     debtor.began += 1
     working.changed[name] = debtor
     key = pending_key(debtor.participant, name, instruction.id)
@@ -173,11 +173,11 @@ def move_funds(working: WorkingSet, ending: EndingInstruction) -> ResolvedPaymen
     payer.ended += 1
     working.changed[name] = payer
     for asset, amount_minor in ending.reserved:
-        payer.set_balance(asset, payer.balance(asset) + amount_minor)
-        working.controls.of_account(name).reserve(asset, -amount_minor)
+        working.add_balance(name, asset, amount_minor)
+        working.controls.reserve(name, asset, -amount_minor)
     legs = instruction.legs if isinstance(instruction, Instruction) and ended.moved else ()
     for leg, moved_minor in zip(legs, ended.moved, strict=True):
         if moved_minor:
-            payer.set_balance(leg.asset, payer.balance(leg.asset) - moved_minor)
+            working.add_balance(name, leg.asset, -moved_minor)
             deliver(working, Credit(name, leg.creditor, leg.asset, moved_minor))
     return ended

@@ -27,6 +27,7 @@ from tallystick.network.proofs.control_records import (
 )
 from tallystick.network.proofs.governance_records import ROLE, RoleRecord, replaced
 from tallystick.network.wire import bounds
+from tallystick.network.wire.errors import present
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import NO_ACCOUNT, ChangePolicy, LinkCustomer
 from tallystick.network.wire.transactions.controls import LimitSet
@@ -102,7 +103,7 @@ def _set_fault(
     if new.holder == NO_ACCOUNT:
         current = _policy(working, bank, new.asset).tiers[new.tier]
     else:
-        current = working.controls.of_account(new.holder).limits.get(new.asset)
+        current = working.controls.of_account(new.holder).limit_set(new.asset)
     return None if new.replaces == set_digest(current) else RejectReason.STALE
 
 
@@ -114,8 +115,7 @@ def _write_set(
     working: WorkingSet, bank: int | None, new: LimitSet, stored: StoredLimitSet
 ) -> None:
     if new.holder != NO_ACCOUNT:
-        state = working.controls.of_account(new.holder)
-        state.limits[new.asset], state.dirty = stored, True
+        working.controls.of_account(new.holder).set_limits(new.asset, stored)
         return
     policy = _policy(working, bank, new.asset)
     tiers = (*policy.tiers[: new.tier], stored, *policy.tiers[new.tier + 1 :])
@@ -145,6 +145,6 @@ def link_customer(working: WorkingSet, wish: LinkCustomer, sender: Account) -> D
     if len(customer.members) + len(joining) > bounds.CUSTOMER_ACCOUNTS_MAX:
         return rejected(RejectReason.TOO_MANY_ACCOUNTS)
     for name in joining:
-        customer.adopt(name, states[name], wish.customer)
-    controls.invalidate()
+        holder = present(working.accounts[name], "an account to link does not exist")
+        controls.link(name, wish.customer, dict(holder.balances))
     return outcomes.SETTLED

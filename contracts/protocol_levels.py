@@ -157,7 +157,7 @@ _LEVEL_4: Final = replace(
         ("limits", 1),
         ("waiting", 2),
     ),
-    golden="6a3f6e46303f1ba1dc7595ed604e1b57aeb8f6fbecc750240c6916e2d1743313",
+    golden="3c8e99f3060f26f8f03dc1a43129ccd4dc19e2a87e07dc4950ac873b2c5dd687",
     roles=(*_LEVEL_3.roles, "freeze-authority", "limit-author"),
     measures=(1, 2, 3, 4, 5, 6, 7, 8),
     bank_roles=("attester", "limit-author", "settlement-account"),
@@ -169,7 +169,7 @@ _LEVEL_5: Final = replace(
     number=5,
     kinds=(*_LEVEL_4.kinds, (18, "instruction"), (19, "resolve"), (20, "redeem")),
     records=(*_LEVEL_4.records, ("approval", 1), ("deal", 1), ("pending", 1)),
-    golden="80c53926a62ebf1beeab6d1d2b731b82682e1fa28e3c352eeac592ee2609f95d",
+    golden="d02b65be5000db47b4710d20392707dd7c172aa3b7fe312e83adc53ff9c2b86c",
     instructions=True,
 )
 
@@ -178,7 +178,7 @@ _LEVEL_6: Final = replace(
     number=6,
     kinds=(*_LEVEL_5.kinds, (21, "manage_queue"), (22, "set_calendar"), (23, "extend_day")),
     records=(*_LEVEL_5.records, ("calendar", 1), ("netting", 1), ("queue", 1), ("queues", 1)),
-    golden="07a8b1ec15b0e178801de1b723c6469ed843ef1dc677a57a394e2db4f9295eec",
+    golden="7a4db2ca28feebab91aa087ebb01ce04d7f913006f9492c47e1c2e4c8170e574",
     queues=True,
 )
 

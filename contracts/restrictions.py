@@ -109,12 +109,11 @@ def seize(working: WorkingSet, wish: Seize, sender: Account) -> Decision:
     if fault is not None:
         return rejected(fault)
     _reduce_block(working, wish, *grounds)
-    holder.set_balance(asset, spare_minor)
+    working.add_balance(wish.holder, asset, -wish.amount_minor)
     # The hourly totals leave this debit out, so statements prove it with these counters.
     holder.began += 1
     holder.ended += 1
-    creditor.set_balance(asset, creditor.balance(asset) + wish.amount_minor)
-    working.changed[wish.holder], working.changed[wish.creditor] = holder, creditor
+    working.add_balance(wish.creditor, asset, wish.amount_minor)
     return outcomes.SETTLED
 
 

@@ -129,6 +129,7 @@ class Account(Struct, array_like=True, tag=1, gc=False):
         return 0
 
     def set_balance(self, code: str, amount_minor: int) -> None:
+        """Set a balance. Contracts use `WorkingSet.add_balance` instead."""
         self.balances = _with(self.balances, code, amount_minor)
 
     def window(self, code: str) -> Window | None:
@@ -513,7 +514,7 @@ class WorkingSet:
         """All other records written so far in this block, by key. None means deleted."""
         self.ending: list[PendingResolution | EndingInstruction] = []
         """The pending payments that this block has ended so far."""
-        self.controls = Controls(self, partial(assess, self))
+        self.controls = Controls(self, partial(assess, self), state.record)
         """The limit rows, customers and restrictions. Use only if `level.controls` is set."""
         self.queues = QueueBook(state.record, block.time_ms)
         """The banks' queues and the calendars. Use only if `level.queues` is set."""
@@ -529,6 +530,14 @@ class WorkingSet:
             broken("the ledger assigned the same account id twice", account=name)
         self.accounts[name] = self.changed[name] = account
         self.rekeyed.append(name)
+
+    def add_balance(self, name: bytes, asset: str, change_minor: int) -> None:
+        """Increase or decrease an existing account's balance, and its customer's total with it."""
+        account = present(self.accounts[name], "funds moved to or from a missing account")
+        account.set_balance(asset, account.balance(asset) + change_minor)
+        self.changed[name] = account
+        if self.level.controls:
+            self.controls.add_holdings(name, asset, change_minor)
 
     def may_reserve(self, name: bytes, account: Account) -> bool:
         """Return whether one more of the account's payments can be held or reserve funds.

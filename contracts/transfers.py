@@ -7,21 +7,28 @@ findings even if funds are insufficient. Held payments are handled in
 `tallystick.contracts.holds`, and limit rows in `tallystick.contracts.clearance`.
 """
 
+from collections.abc import Sequence
+from typing import Final
+
 from tallystick.contracts import outcomes
 from tallystick.contracts.aml.active_limits import NO_LIMITS
 from tallystick.contracts.aml.controls import Credit
 from tallystick.contracts.aml.measures.definition import Attempt
+from tallystick.contracts.aml.profile import RowFinding
 from tallystick.contracts.aml.rolling_window import Window
 from tallystick.contracts.aml.rule_outcome import HOLD
-from tallystick.contracts.clearance import add_to_balance, clear_debit, debit_now
+from tallystick.contracts.clearance import clear_debit, debit_now, deliver
 from tallystick.contracts.deadlines import settle_by_passed
 from tallystick.contracts.fraud_score import apply_fraud_score
 from tallystick.contracts.holds import hold, hold_for_review
-from tallystick.contracts.outcomes import Decision, rejected, settled
+from tallystick.contracts.outcomes import Decision, rejected
 from tallystick.contracts.state import Account, WorkingSet
+from tallystick.network.proofs.expiry_windows import TOOK_ID
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Payment, Transfer
+
+_SETTLED: Final = int(Status.SETTLED)
 
 
 def transfer(working: WorkingSet, transaction: Transfer, debtor: Account) -> Decision:
@@ -39,55 +46,63 @@ def pay(working: WorkingSet, transaction: Transfer | Payment, debtor: Account) -
     """Move the amount from the debtor to the creditor, or reject with the first check that fails.
 
     A `Payment` that fails an AML rule may be held for manual review instead. The result includes
-    findings whenever the AML rules ran.
+    findings whenever the AML rules ran. From level 4 on, this function is a shortcut for payments
+    that nothing stops, and passes the others to `_pay_under_controls`.
     """
-    code, amount_minor = transaction.asset, transaction.amount_minor
+    name, code, amount_minor = transaction.account, transaction.asset, transaction.amount_minor
     if working.assets[code] is None:
         return outcomes.UNKNOWN_ASSET
-    if transaction.creditor == transaction.account:
+    if transaction.creditor == name:
         return outcomes.SAME_ACCOUNT
     creditor = working.accounts[transaction.creditor]
     if creditor is None:
         return outcomes.UNKNOWN_CREDITOR
-    controlled, deferred_minor = working.level.controls, 0
-    if controlled:
-        unchecked = working.controls.unchecked
-        own_minor = unchecked[transaction.account, code]
-        if own_minor is None or unchecked[transaction.creditor, code] is None:
-            return _pay_under_controls(working, transaction, debtor)
-        deferred_minor = own_minor
 
-    hour = working.hour
+    hour, is_checked = working.hour, False
     window = debtor.window(code) or Window(hour, 0, 0)
-    sent_minor = window.sent_minor(hour) + deferred_minor
+    sent_minor = window.sent_minor(hour)
+    if working.level.controls:
+        unchecked = working.controls.unchecked[code]
+        if (deferred_minor := unchecked[name]) is None:
+            deferred_minor, is_checked = working.controls.deferred_minor(name, code), True
+        else:
+            is_checked = unchecked[transaction.creditor] is None
+        sent_minor += deferred_minor
     limits = working.rules.get((code, debtor.tier), NO_LIMITS)
     findings, reason = working.judge(limits, amount_minor, sent_minor)
     if limits.score is not None and type(transaction) is Payment:
         findings, reason = apply_fraud_score(
             working, transaction, limits.score, limits.people, findings, reason
         )
-    if reason is not None:
-        if controlled:
-            return _pay_under_controls(working, transaction, debtor)
-        if type(transaction) is Payment:
-            return hold_for_review(working, transaction, debtor, limits, findings, reason)
-        return rejected(reason, findings)
     balance_minor = debtor.balance(code)
-    if balance_minor < amount_minor:
-        return rejected(RejectReason.INSUFFICIENT_FUNDS, findings)
+    if reason is not None or balance_minor < amount_minor:
+        if working.level.controls:
+            return _pay_under_controls(working, transaction, debtor)
+        if reason is not None and type(transaction) is Payment:
+            return hold_for_review(working, transaction, debtor, limits, findings, reason)
+        return rejected(RejectReason.INSUFFICIENT_FUNDS if reason is None else reason, findings)
+    row_findings: Sequence[RowFinding] = ()
+    if is_checked:
+        digest = working.taken[name + transaction.id]
+        rows = working.controls.count_if_clear(
+            name, transaction.creditor, code, amount_minor, digest
+        )
+        if rows is None:
+            return _pay_under_controls(working, transaction, debtor)
+        row_findings = rows
 
     debtor.set_balance(code, balance_minor - amount_minor)
     debtor.set_window(code, window.with_payment(hour, amount_minor))
     creditor.set_balance(code, creditor.balance(code) + amount_minor)
-    working.changed[transaction.account] = debtor
+    working.changed[name] = debtor
     working.changed[transaction.creditor] = creditor
-    return settled(findings)
+    return Decision(_SETTLED, 0, findings, b"", TOOK_ID, row_findings)
 
 
 def _pay_under_controls(
     working: WorkingSet, transaction: Transfer | Payment, debtor: Account
 ) -> Decision:
-    """Execute a payment from level 4 on. `pay` has a shortcut for the case that nothing applies."""
+    """Execute a payment with the general checks of level 4 and later."""
     name, code, amount_minor = transaction.account, transaction.asset, transaction.amount_minor
     digest, may_hold = working.taken[name + transaction.id], type(transaction) is Payment
     attempt = Attempt(amount_minor, 1, transaction.creditor, digest)
@@ -100,9 +115,9 @@ def _pay_under_controls(
         made = hold(working, transaction, debtor)
         if made.status == Status.HELD:
             working.controls.full_profile(name, code).count_held(attempt)
-    elif working.controls.admit_now(credit, digest):
+    elif working.controls.admit((credit,), digest):
         debit_now(working, name, debtor, code, attempt)
-        add_to_balance(working, credit)
+        deliver(working, credit)
         made = outcomes.SETTLED
     else:
         made = outcomes.DECLINED

@@ -1,67 +1,88 @@
 """A block's working copy of one account's or customer's controls record."""
 
-from tallystick.contracts.aml.counters import Tally
+from collections.abc import Callable
+from functools import lru_cache
+from operator import itemgetter
+from typing import Final, TypeAlias
+
+from msgspec import Struct, msgpack
+
+from tallystick.contracts.aml.counters import SLOT_MS, Tally
+from tallystick.contracts.aml.rolling_window import BUCKET_MS
 from tallystick.network.proofs.control_records import (
     CONTROLS_RECORD,
-    ControlsRecord,
-    Counter,
     Flow,
     IncomingFinding,
     Restriction,
+    StoredLimitSet,
 )
 from tallystick.network.wire import bounds
-from tallystick.network.wire.ids import AccountId
+from tallystick.network.wire.bounds import AMOUNT_MINOR_MAX
 
-_EMPTY = ControlsRecord()
+Flows: TypeAlias = list[Tally | None]
+"""One asset's counters, indexed by `Flow`. None if the flow is not counted."""
+
+_Amounts: TypeAlias = tuple[tuple[str, int], ...]
+
+SENT, RECEIVED, HELD, DEFERRED = map(int, Flow)
+
+UNCHECKED_CACHED: Final = 32_768
+"""The number of results of `unchecked_minor_in` that are kept. Each takes at most 700 bytes."""
+UNCHECKED_BYTES_MAX: Final = 384
+"""The size of the largest record whose result is kept."""
 
 
-class ControlState:
-    """The modifiable form of a `ControlsRecord`. Set `dirty` after changing a field directly."""
+class ControlState(Struct, array_like=True, tag=1, gc=False):
+    """The modifiable form of a `ControlsRecord`.
 
-    __slots__ = ("customer", "dirty", "incoming", "incoming_total", "limits", "members", "reserved", "restrictions", "stored", "tallies")  # fmt: skip
+    The fields are in record order, so decoding and encoding take a single step each.
+    """
 
-    def __init__(self, stored: bytes | None) -> None:
-        record = _EMPTY if stored is None else CONTROLS_RECORD.decode_own(stored)
-        self.stored = stored
-        self.dirty = False
-        self.customer = record.customer
-        self.members = record.members
-        self.restrictions = record.restrictions
-        self.limits = dict(record.limits)
-        self.reserved = dict(record.reserved)
-        self.incoming = record.incoming
-        self.incoming_total = record.incoming_total
-        self.tallies: dict[tuple[str, int], Tally] = {}
-        for ring in record.counters:
-            self.tally(ring.asset, ring.flow).rings[ring.bucket_ms] = ring
+    customer: bytes = b""
+    members: tuple[bytes, ...] = ()
+    restrictions: tuple[Restriction, ...] = ()
+    limits: tuple[tuple[str, StoredLimitSet], ...] = ()
+    counters: tuple[tuple[str, Flows], ...] = ()
+    reserved: _Amounts = ()
+    incoming: tuple[IncomingFinding, ...] = ()
+    incoming_total: int = 0
+    holdings: _Amounts = ()
 
-    def tally(self, asset: str, flow: int) -> Tally:
-        """Return the totals of one flow of an asset. They are stored only if a ring is started."""
-        found = self.tallies.get((asset, flow))
-        if found is None:
-            found = self.tallies[asset, flow] = Tally()
-        return found
+    def limit_set(self, asset: str) -> StoredLimitSet | None:
+        """Return the account's own limit rows for an asset, if it has any."""
+        return dict(self.limits).get(asset)
 
-    def start_ring(self, asset: str, flow: int, bucket_ms: int, time_ms: int) -> Tally:
-        """Start an empty ring unless it exists, and return the totals that it belongs to.
+    def set_limits(self, asset: str, stored: StoredLimitSet) -> None:
+        self.limits = tuple(sorted({**dict(self.limits), asset: stored}.items()))
 
-        A ring keeps counting after its limit row is removed. Otherwise a short change of tier would
-        reset a total.
-        """
-        tally = self.tallies.get((asset, flow)) or self.tally(asset, flow)
-        if bucket_ms not in tally.rings:
-            tally.rings[bucket_ms] = Counter(asset, flow, bucket_ms, time_ms, ())
-            self.dirty = True
-        return tally
+    def flows(self, asset: str) -> Flows:
+        """Return the modifiable counters of an asset."""
+        for code, flows in self.counters:
+            if code == asset:
+                return flows
+        flows = [None] * len(Flow)
+        self.counters = tuple(sorted((*self.counters, (asset, flows)), key=itemgetter(0)))
+        return flows
 
-    def adopt(self, name: bytes, account: "ControlState", customer: bytes) -> None:
-        """Add the account `name`, with its totals, to this customer."""
-        self.members += (AccountId(name),)
-        for (asset, flow), tally in account.tallies.items():
-            if tally.rings and flow != Flow.DEFERRED:
-                self.tally(asset, flow).absorb(tally)
-        account.customer = customer
-        self.dirty = account.dirty = True
+    def unchecked_minor(self, asset: str, time_ms: int) -> int | None:
+        """Return the account's value in `Controls.unchecked`, provided that its tier has no row."""
+        if self.customer or self.restrictions or self.limits:
+            return None
+        for code, (sent, received, held, deferred) in self.counters:
+            if code == asset:
+                if sent or received or held:
+                    return None
+                # An expired counter needs a profile too, which drops it.
+                return 0 if deferred is None else deferred.day_minor(time_ms) or None
+        return 0
+
+    def adopt(self, name: bytes, account: "ControlState", time_ms: int) -> None:
+        """Add the account `name`, with its counters, to this customer."""
+        self.members += (name,)
+        for asset, flows in account.counters:
+            for flow in SENT, RECEIVED, HELD:
+                if (theirs := flows[flow]) is not None:
+                    start_rings(self.flows(asset), flow, 0, time_ms).absorb(theirs, time_ms)
 
     def restriction(self, by_authority: bool, reference: bytes) -> Restriction | None:
         """Return the bank's or the authority's restriction with this reference, if any."""
@@ -73,7 +94,6 @@ class ControlState:
         replaced = self.restriction(changed.by_authority, changed.reference)
         kept = tuple(each for each in self.restrictions if each is not replaced)
         self.restrictions = (*kept, changed) if changed.flags else kept
-        self.dirty = True
 
     def has_room(self, by_authority: bool) -> bool:
         """Return whether one more restriction fits. A bank cannot use up the authority's share."""
@@ -81,34 +101,76 @@ class ControlState:
         return used < bounds.RESTRICTIONS_MAX
 
     def reserve(self, asset: str, change_minor: int) -> None:
-        """Increase or decrease the funds that pending payments have reserved."""
-        self.reserved[asset] = self.reserved.get(asset, 0) + change_minor
-        self.dirty = True
+        """Increase or decrease the funds that the account's pending payments have reserved."""
+        self.reserved = _added(self.reserved, asset, change_minor)
+
+    def add_holdings(self, asset: str, change_minor: int) -> None:
+        """Increase or decrease the total funds of the customer's accounts."""
+        self.holdings = _added(self.holdings, asset, change_minor)
 
     def record_incoming(self, finding: IncomingFinding) -> None:
         self.incoming = (*self.incoming, finding)[-bounds.INCOMING_FINDINGS_MAX :]
         self.incoming_total += 1
-        self.dirty = True
 
-    def encoded(self, time_ms: int) -> bytes | None:
-        """Return the record after the block, or None if it is empty."""
-        if not (self.dirty or any(each.payments for each in self.tallies.values())):
-            return self.stored
-        counters = [
-            ring
-            for key in sorted(self.tallies)
-            for ring in self.tallies[key].after_block(time_ms)
-            if ring.buckets or ring.flow <= Flow.RECEIVED
-        ]
-        record = ControlsRecord(
-            1,
-            self.customer,
-            self.members,
-            self.restrictions,
-            tuple(sorted(self.limits.items())),
-            tuple(counters),
-            tuple(sorted(each for each in self.reserved.items() if each[1])),
-            self.incoming,
-            self.incoming_total,
-        )
-        return None if record == _EMPTY else CONTROLS_RECORD.encode(record)
+    def encoded(self) -> bytes | None:
+        """Return the record at the end of the block, or None if it is empty."""
+        for _, flows in self.counters:
+            is_unused = True
+            for tally in flows:
+                if tally is not None:
+                    is_unused = False
+                    if tally.amount_minor > AMOUNT_MINOR_MAX:
+                        tally.amount_minor = AMOUNT_MINOR_MAX
+            if is_unused:
+                self.counters = tuple([each for each in self.counters if each[1] is not flows])
+        value: bytes = _encode(self)
+        return None if value == _EMPTY else value
+
+
+decode_state: Final[Callable[[bytes], ControlState]] = msgpack.Decoder(ControlState).decode
+"""Decodes a controls record that this node wrote, or that a certified state root covers."""
+_encode: Final = CONTROLS_RECORD.encode
+_EMPTY: Final = _encode(ControlState())
+
+
+def unchecked_minor_in(stored: bytes, asset: str, time_ms: int) -> int | None:
+    """Return `ControlState.unchecked_minor` of an encoded record.
+
+    Plain payments do not change the record of an account that only reserves funds, so the result
+    is cached. The key is everything that it depends on, so the cache needs no invalidation.
+    """
+    if len(stored) > UNCHECKED_BYTES_MAX:
+        return decode_state(stored).unchecked_minor(asset, time_ms)
+    return _unchecked_in_hour(stored, asset, time_ms // BUCKET_MS)
+
+
+@lru_cache(maxsize=UNCHECKED_CACHED)
+def _unchecked_in_hour(stored: bytes, asset: str, hour: int) -> int | None:
+    return decode_state(stored).unchecked_minor(asset, hour * BUCKET_MS)
+
+
+def start_rings(flows: Flows, flow: int, ring_bits: int, time_ms: int) -> Tally:
+    """Start the rings in `ring_bits` unless they exist, and return the flow's counter.
+
+    A ring keeps counting after its limit row is removed. Otherwise a short change of tier would
+    reset a total.
+    """
+    tally = flows[flow]
+    if tally is None:
+        tally = flows[flow] = Tally(time_ms // SLOT_MS)
+    elif tally.slot < time_ms // SLOT_MS:
+        tally.advance(time_ms)
+    tally.start(ring_bits, time_ms)
+    if flow == SENT and (held := flows[HELD]) is not None:
+        held.start(ring_bits, time_ms)
+    return tally
+
+
+def _added(amounts: _Amounts, asset: str, change_minor: int) -> _Amounts:
+    """Return `amounts` with one asset's amount changed, sorted by asset and without zeros."""
+    if len(amounts) == 1 and amounts[0][0] == asset:  # the common case
+        total_minor = amounts[0][1] + change_minor
+        return ((asset, total_minor),) if total_minor else ()
+    changed = dict(amounts)
+    changed[asset] = changed.get(asset, 0) + change_minor
+    return tuple(sorted([each for each in changed.items() if each[1]]))

@@ -5,46 +5,31 @@ through `LedgerView`, so reports and replays evaluate rows with the same code as
 `tallystick.contracts.clearance` turns the results into a payment's outcome.
 """
 
-from collections.abc import Callable, Mapping, Sequence
-from functools import lru_cache
-from typing import Final, NamedTuple, Protocol, TypeVar
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import partial
+from typing import Protocol, TypeVar
 
 from msgspec import Struct
 
-from tallystick.contracts.aml.control_state import ControlState
-from tallystick.contracts.aml.counters import SPANS
+from tallystick.contracts.aml.control_state import ControlState, decode_state, unchecked_minor_in
 from tallystick.contracts.aml.measures import Source
 from tallystick.contracts.aml.measures.definition import Attempt
-from tallystick.contracts.aml.profile import (
-    STOPS_CREDITS,
-    Profile,
-    Rule,
-    all_pass,
-    judge_rows,
-    rules_in,
-)
-from tallystick.contracts.aml.rule_outcome import REJECT
+from tallystick.contracts.aml.profile import STOPS_CREDITS, Profile, RowFinding
+from tallystick.contracts.aml.rule_outcome import HOLD, REJECT
+from tallystick.contracts.aml.rule_sets import NO_RULES, Policy, policy_of
 from tallystick.network.proofs.control_records import (
     CONTROLS,
-    CONTROLS_RECORD,
-    NO_POLICY,
-    POLICY_RECORD,
-    Flow,
     IncomingFinding,
     customer_key,
     policy_key,
 )
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.errors import present
-from tallystick.network.wire.transactions.controls import Assessment, Period
+from tallystick.network.wire.transactions.controls import Assessment
 
+K = TypeVar("K")
 T = TypeVar("T")
-
-POLICIES_CACHED: Final = 512
-"""The number of decoded pairs of network and bank policy that are kept between blocks."""
-
-_DAY: Final = SPANS[Period.DAY]
-_DEFERRED: Final = int(Flow.DEFERRED)
 
 
 class AccountFacts(Protocol):
@@ -81,44 +66,16 @@ class Credit(Struct, frozen=True, gc=False):
     amount_minor: int
 
 
-class Policy(NamedTuple):
-    """The network's and one bank's rules for one asset."""
+class _Lazy(dict[K, T]):
+    """Values that are built on first use."""
 
-    tiers: tuple[tuple[Rule, ...], ...]
-    customer_rings: tuple[tuple[int, int], ...]
-    """The (flow, bucket length) pairs that any tier counts per customer. Every linked account feeds
-    them, or a second account in another tier would go uncounted.
-    """
+    __slots__ = ("_build",)
 
-
-@lru_cache(maxsize=POLICIES_CACHED)
-def policy_of(network: bytes | None, bank: bytes | None) -> Policy:
-    """Combine the network's and a bank's policy records for an asset. None is a missing record."""
-    ours, theirs = (
-        NO_POLICY if each is None else POLICY_RECORD.decode_own(each) for each in (network, bank)
-    )
-    tiers = tuple(
-        rules_in(Source.NETWORK, first) + rules_in(Source.BANK, second)
-        for first, second in zip(ours.tiers, theirs.tiers, strict=True)
-    )
-    rings = {
-        (int(rule.measure.flow), SPANS[rule.row.period].bucket_ms)
-        for rules in tiers
-        for rule in rules
-        if rule.row.per_customer and rule.row.period and rule.measure.flow is not None
-    }
-    return Policy(tiers, tuple(sorted(rings)))
-
-
-class _Lazy(dict[tuple[bytes, str], T]):
-    """Values by (account id, asset code), built on first use."""
-
-    def __init__(self, build: Callable[[bytes, str], T]) -> None:
-        super().__init__()
+    def __init__(self, build: Callable[[K], T]) -> None:
         self._build = build
 
-    def __missing__(self, key: tuple[bytes, str]) -> T:
-        found = self[key] = self._build(*key)
+    def __missing__(self, key: K) -> T:
+        found = self[key] = self._build(key)
         return found
 
 
@@ -126,15 +83,22 @@ class Controls:
     """The controls of all accounts during one block. Implements `profile.Surroundings`."""
 
     def __init__(
-        self, ledger: LedgerView, assess: Callable[[int, bytes, bool], Assessment]
+        self,
+        ledger: LedgerView,
+        assess: Callable[[int, bytes, bool], Assessment],
+        parent_record: Callable[[bytes], bytes | None] | None = None,
     ) -> None:
-        """Create the view. `assess` implements `Surroundings.assessment`."""
+        """Create the view. `assess` implements `Surroundings.assessment`.
+
+        Only this view writes controls records, so it can read them from the state before the block
+        with `parent_record`, if that is faster than `ledger.record`.
+        """
         self.time_ms = ledger.time_ms
-        self.profiles = _Lazy(self._profile)
-        """None for an account that has no controls in the asset."""
-        self.unchecked = _Lazy(self._unchecked)
-        """For an account whose payments in the asset nothing checks or counts, the reserved and
-        queued minor units that count towards rule R04. None for any other account.
+        self.profiles: dict[tuple[bytes, str], Profile | None] = _Lazy(self._profile)
+        """By account id and asset code. None for an account that has no controls in the asset."""
+        self.unchecked: dict[str, dict[bytes, int | None]] = _Lazy(self._unchecked_in)
+        """By asset code, then account id. For an account whose payments nothing checks or counts,
+        the reserved and queued minor units that count towards rule R04. None for any other account.
 
         Plain payments read only this, which is much cheaper than a profile.
         """
@@ -142,10 +106,17 @@ class Controls:
         """The findings of the payees' rows in this block, in order."""
         self._ledger = ledger
         self._assess = assess
+        self._read = parent_record or ledger.record
         self._states: dict[bytes, ControlState] = {}
-        self._policies: dict[tuple[int, str], Policy] = {}
-        self._promised: dict[tuple[bytes, str], int] = {}
+        self._stored: dict[bytes, bytes | None] = {}
+        """The records in `_states` as they were before the block."""
+        self._policies: dict[str, dict[int, Policy]] = _Lazy(self._policies_in)
+        self._promised: defaultdict[bytes, dict[str, int]] = defaultdict(dict)
         """The credits that were admitted but are not in a balance yet, by account and asset."""
+        self._internal: defaultdict[tuple[bytes, str], int] = defaultdict(int)
+        """The part of `_promised` that another account of the same customer pays. The customer's
+        total leaves it out, because it still includes the payer's funds.
+        """
 
     def invalidate(self) -> None:
         """Discard all profiles. Call this after changing rows, tiers, links or restrictions."""
@@ -163,20 +134,51 @@ class Controls:
 
     def full_profile(self, name: bytes, asset: str) -> Profile:
         """Return an account's profile even if it has no controls yet, so as to add some."""
-        self.unchecked.pop((name, asset), None)
+        self.unchecked[asset].pop(name, None)
         found = self.profiles[name, asset]
         if found is None:
             place = self._account(name).participant, name, asset
-            found = Profile(self, place, self.of_account(name), None, ())
+            found = Profile(self, place, self.of_account(name), None, NO_RULES, ())
             self.profiles[name, asset] = found
         return found
 
+    def deferred_minor(self, name: bytes, asset: str) -> int:
+        """Return an account's reserved and queued payments that count towards rule R04."""
+        profile = self.profiles[name, asset]
+        return 0 if profile is None else profile.deferred_minor()
+
+    def link(self, name: bytes, pseudonym: bytes, assets: Iterable[str]) -> None:
+        """Add an unlinked account to a customer, with its counters and its funds in `assets`.
+
+        Credits that the account has been promised are included in any asset.
+        """
+        own = self.of_account(name)
+        customer = self.of_customer(self._account(name).participant, pseudonym)
+        own.customer = pseudonym
+        customer.adopt(name, own, self.time_ms)
+        for asset in {*assets, *self._promised[name]}:
+            customer.add_holdings(asset, self.holdings_of(name, asset))
+        self.invalidate()
+
     def holdings_of(self, name: bytes, asset: str) -> int:
         """Return an account's available, reserved and promised funds in minor units."""
-        pending = self.of_account(name).reserved.get(asset, 0) + self._promised.get(
-            (name, asset), 0
-        )
-        return self._account(name).balance(asset) + pending
+        reserved_minor = dict(self.of_account(name).reserved).get(asset, 0)
+        promised_minor = self._promised[name].get(asset, 0)
+        return self._account(name).balance(asset) + reserved_minor + promised_minor
+
+    def customer_holdings(self, customer: ControlState, asset: str) -> int:
+        """Return the funds of all of a customer's accounts, without reading the accounts."""
+        return dict(customer.holdings).get(asset, 0)
+
+    def add_holdings(self, name: bytes, asset: str, change_minor: int) -> None:
+        """Apply a change of an account's funds to its customer's total, if it has a customer."""
+        if (customer := self._customer_of(name)) is not None:
+            customer.add_holdings(asset, change_minor)
+
+    def reserve(self, name: bytes, asset: str, change_minor: int) -> None:
+        """Increase or decrease the funds that an account's pending payments have reserved."""
+        self.of_account(name).reserve(asset, change_minor)
+        self.add_holdings(name, asset, change_minor)
 
     def assessment(self, bank: int, digest: bytes, for_network: bool) -> Assessment:
         return self._assess(bank, digest, for_network)
@@ -189,8 +191,7 @@ class Controls:
         call `delivered` for each of them when it changes the balance.
         """
         reports: list[tuple[Profile, Credit, IncomingFinding]] = []
-        for at, credit in enumerate(due):
-            profile = self.profiles[credit.creditor, credit.asset]
+        for at, (credit, profile) in enumerate(self._with_profiles(due)):
             if profile is not None and not self._accepts(profile, credit, digest, reports):
                 for earlier in due[:at]:
                     self._count(earlier, -1)
@@ -200,29 +201,39 @@ class Controls:
             self._record_incoming(*report)
         return True
 
-    def admit_now(self, credit: Credit, digest: bytes) -> bool:
-        """Admit a payment's only credit, which the caller adds to the balance immediately.
+    def count_if_clear(
+        self, debtor: bytes, creditor: bytes, asset: str, amount_minor: int, digest: bytes
+    ) -> Sequence[RowFinding] | None:
+        """Count a funded plain payment that no row or restriction stops, and return the payer's
+        findings. The caller must then change both balances, without `add_holdings`.
 
-        This equals `admit` followed by `delivered`, and is faster if no row is exceeded.
+        Returns None, and counts nothing, if the payment needs the general checks in `clearance`.
         """
-        profile = self.profiles[credit.creditor, credit.asset]
-        if profile is None:
-            return True
-        attempt = Attempt(credit.amount_minor, 1, credit.debtor, digest)
-        if not profile.flags and all_pass(profile.incoming, attempt):
-            for tally in profile.received:
-                tally.amount_minor += credit.amount_minor
-                tally.payments += 1
-            return True
-        is_admitted = self.admit((credit,), digest)
-        if is_admitted:
-            self.delivered(credit)
-        return is_admitted
+        payer = self.profiles[debtor, asset]
+        findings: Sequence[RowFinding] = ()
+        sent = Attempt(amount_minor, 1, creditor, digest)
+        if payer is not None:
+            verdict = payer.judge(payer.rules.outgoing, sent)
+            if payer.flags or verdict.action >= HOLD:
+                return None
+            findings = verdict.findings
+        payee = self.profiles[creditor, asset]
+        if payee is not None:
+            if not payee.receives_freely(Attempt(amount_minor, 1, debtor, digest)):
+                return None
+            payee.count_received(amount_minor, 1)
+            if payee.customer is not None:
+                payee.customer.add_holdings(asset, amount_minor)
+        if payer is not None:
+            payer.count_sent(sent)
+            if payer.customer is not None:
+                payer.customer.add_holdings(asset, -amount_minor)
+        return findings
 
     def can_refuse(self, name: bytes, asset: str) -> bool:
         """Return whether a restriction or a row applies to an account's incoming payments."""
         profile = self.profiles[name, asset]
-        return profile is not None and bool(profile.flags & STOPS_CREDITS or profile.incoming)
+        return profile is not None and bool(profile.flags & STOPS_CREDITS or profile.rules.incoming)
 
     def refused_among(self, due: Sequence[Credit]) -> list[int]:
         """Return the positions of the credits that their payees would refuse, and record nothing.
@@ -230,12 +241,11 @@ class Controls:
         `admit` then accepts any of the others, in the same order.
         """
         refused, accepted = [], []
-        for at, credit in enumerate(due):
-            profile = self.profiles[credit.creditor, credit.asset]
+        for at, (credit, profile) in enumerate(self._with_profiles(due)):
             attempt = Attempt(credit.amount_minor, 1, credit.debtor, ZERO)
             if profile is not None and (
                 profile.flags & STOPS_CREDITS
-                or judge_rows(profile.incoming, attempt).action == REJECT
+                or profile.judge(profile.rules.incoming, attempt).action == REJECT
             ):
                 refused.append(at)
             else:
@@ -247,16 +257,26 @@ class Controls:
 
     def delivered(self, credit: Credit) -> None:
         """Record that an admitted credit is now part of its account's balance."""
-        self._promised[credit.creditor, credit.asset] -= credit.amount_minor
+        self._promise(credit, -credit.amount_minor)
 
     def records(self) -> dict[bytes, bytes | None]:
         """Return the controls records that the block changed. None means deleted."""
-        after = {key: state.encoded(self.time_ms) for key, state in self._states.items()}
-        return {key: value for key, value in after.items() if value != self._states[key].stored}
+        stored = self._stored
+        return {
+            key: value
+            for key, state in self._states.items()
+            if (value := state.encoded()) != stored[key]
+        }
 
     def close(self) -> None:
         """End the view's use, so that the block's state is freed without a garbage collection."""
         vars(self).clear()
+
+    def _with_profiles(self, due: Sequence[Credit]) -> list[tuple[Credit, Profile | None]]:
+        """Load all payees' profiles before anything is counted. Loading one can start a ring of a
+        shared customer, after which an earlier credit could not be taken back.
+        """
+        return [(credit, self.profiles[credit.creditor, credit.asset]) for credit in due]
 
     def _accepts(
         self,
@@ -267,11 +287,8 @@ class Controls:
     ) -> bool:
         if profile.flags & STOPS_CREDITS:
             return False
-        if not profile.incoming:
-            return True
-        verdict = judge_rows(
-            profile.incoming, Attempt(credit.amount_minor, 1, credit.debtor, digest)
-        )
+        attempt = Attempt(credit.amount_minor, 1, credit.debtor, digest)
+        verdict = profile.judge(profile.rules.incoming, attempt)
         if not verdict.action:
             return True
         about = self._ledger.height, digest, credit.asset
@@ -289,12 +306,28 @@ class Controls:
         self.incoming.append((credit, finding))
 
     def _count(self, credit: Credit, sign: int) -> None:
-        key, amount_minor = (credit.creditor, credit.asset), sign * credit.amount_minor
-        self._promised[key] = self._promised.get(key, 0) + amount_minor
-        profile = self.profiles[key]
-        for tally in () if profile is None else profile.received:
-            tally.amount_minor += amount_minor
-            tally.payments += sign
+        self._promise(credit, sign * credit.amount_minor)
+        profile = self.profiles[credit.creditor, credit.asset]
+        if profile is not None:
+            profile.count_received(sign * credit.amount_minor, sign)
+
+    def _promise(self, credit: Credit, change_minor: int) -> None:
+        name, asset = credit.creditor, credit.asset
+        promised = self._promised[name]
+        promised[asset] = promised.get(asset, 0) + change_minor
+        customer = self._customer_of(name)
+        if customer is None:
+            return
+        if credit.debtor in customer.members:
+            # The lower bound applies if the accounts were linked after the credit was admitted.
+            internal_minor = max(change_minor, -self._internal[name, asset])
+            self._internal[name, asset] += internal_minor
+            change_minor -= internal_minor
+        customer.add_holdings(asset, change_minor)
+
+    def _customer_of(self, name: bytes) -> ControlState | None:
+        pseudonym = self.of_account(name).customer
+        return self.of_customer(self._account(name).participant, pseudonym) if pseudonym else None
 
     def _account(self, name: bytes) -> AccountFacts:
         return present(self._ledger.accounts[name], "controls were applied to a missing account")
@@ -302,53 +335,40 @@ class Controls:
     def _state(self, key: bytes) -> ControlState:
         found = self._states.get(key)
         if found is None:
-            found = self._states[key] = ControlState(self._ledger.record(key))
+            stored = self._stored[key] = self._read(key)
+            found = self._states[key] = ControlState() if stored is None else decode_state(stored)
         return found
 
-    def _policy(self, bank: int, asset: str) -> Policy:
+    def _policies_in(self, asset: str) -> dict[int, Policy]:
         record = self._ledger.record
-        policy = policy_of(record(policy_key(None, asset)), record(policy_key(bank, asset)))
-        self._policies[bank, asset] = policy
-        return policy
+        network = record(policy_key(None, asset))
+        return _Lazy(lambda bank: policy_of(network, record(policy_key(bank, asset))))
 
-    def _unchecked(self, name: bytes, asset: str) -> int | None:
+    def _unchecked_in(self, asset: str) -> dict[bytes, int | None]:
+        return _Lazy(partial(self._unchecked, asset, self._policies[asset]))
+
+    def _unchecked(self, asset: str, policies: dict[int, Policy], name: bytes) -> int | None:
+        account = self._ledger.accounts[name] or self._account(name)
+        if policies[account.participant].tiers[account.tier].rules:
+            return None
+        key = CONTROLS + name + account.seed
+        if key in self._states:
+            return self._states[key].unchecked_minor(asset, self.time_ms)
+        stored = self._read(key)
+        return 0 if stored is None else unchecked_minor_in(stored, asset, self.time_ms)
+
+    def _profile(self, place: tuple[bytes, str]) -> Profile | None:
+        name, asset = place
         account = self._ledger.accounts[name] or self._account(name)
         bank, key = account.participant, CONTROLS + name + account.seed
-        if (self._policies.get((bank, asset)) or self._policy(bank, asset)).tiers[account.tier]:
-            return None
-        if key in self._states:
-            profile = self.profiles[name, asset]
-            return None if profile is None or profile.is_active else profile.deferred_minor()
-        stored = self._ledger.record(key)
-        return 0 if stored is None else _deferred_in(stored, asset, self.time_ms)
-
-    def _profile(self, name: bytes, asset: str) -> Profile | None:
-        account, record = self._account(name), self._ledger.record
-        bank, key = account.participant, CONTROLS + name + account.seed
-        policy = self._policies.get((bank, asset)) or self._policy(bank, asset)
+        policy = self._policies[asset][bank]
         rules = policy.tiers[account.tier]
-        if not rules and key not in self._states and record(key) is None:
+        if not rules.rules and key not in self._states and self._read(key) is None:
             return None
-        own, customer = self._state(key), None
+        own = self._state(key)
+        if own.limits:
+            rules = rules.extended(Source.ACCOUNT, own.limit_set(asset))
+        customer, rings = None, rules.rings
         if own.customer:
-            customer = self.of_customer(bank, own.customer)
-            for flow, bucket_ms in policy.customer_rings:
-                customer.start_ring(asset, flow, bucket_ms, self.time_ms)
-        rules += rules_in(Source.ACCOUNT, own.limits.get(asset))
-        return Profile(self, (bank, name, asset), own, customer, rules)
-
-
-def _deferred_in(stored: bytes, asset: str, time_ms: int) -> int | None:
-    """Return an account's value in `Controls.unchecked`, given its record and no tier rows."""
-    record = CONTROLS_RECORD.decode_own(stored)
-    if record.customer or record.restrictions or record.limits:
-        return None
-    total_minor, oldest = 0, time_ms // _DAY.bucket_ms - _DAY.buckets
-    for ring in record.counters:
-        if ring.asset == asset:
-            for index, amount_minor, _ in ring.buckets:
-                total_minor += amount_minor if index > oldest else 0
-            # An expired ring needs a profile too, which drops it.
-            if ring.flow != _DEFERRED or not total_minor:
-                return None
-    return total_minor
+            customer, rings = self.of_customer(bank, own.customer), rings + policy.customer_rings
+        return Profile(self, (bank, name, asset), own, customer, rules, rings)

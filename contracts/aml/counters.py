@@ -3,19 +3,28 @@
 The current bucket is incomplete, so a period covers one bucket more than its length needs. The
 error is less than one bucket and always on the strict side. Nothing is ever subtracted, and totals
 saturate instead of overflowing.
+
+A counter stores each period's total up to the current five-minute slot. A payment therefore costs
+the same however full the rings are, and the rings are decoded only when the slot changes.
 """
 
-from collections.abc import Iterator
-from typing import Final, NamedTuple
+from bisect import bisect_right
+from typing import Final, NamedTuple, TypeAlias
 
-from tallystick.network.proofs.control_records import Counter
+from msgspec import Raw, Struct, msgpack
+
 from tallystick.network.wire.bounds import AMOUNT_MINOR_MAX
 from tallystick.network.wire.transactions.controls import Period
+
+SLOT_MS: Final = 300_000
+"""The length of the shortest bucket. Every other bucket consists of whole slots."""
 
 
 class Span(NamedTuple):
     """The buckets that make up a period."""
 
+    ring: int
+    """The position of the period's ring in a counter."""
     bucket_ms: int
     buckets: int
 
@@ -26,73 +35,130 @@ class Span(NamedTuple):
 
 
 SPANS: Final[dict[int, Span]] = {
-    Period.HOUR: Span(300_000, 13),
-    Period.DAY: Span(3_600_000, 25),
-    Period.WEEK: Span(86_400_000, 8),
-    Period.MONTH: Span(86_400_000, 32),
+    Period.HOUR: Span(0, SLOT_MS, 13),
+    Period.DAY: Span(1, 3_600_000, 25),
+    Period.WEEK: Span(2, 86_400_000, 8),
+    Period.MONTH: Span(2, 86_400_000, 32),
 }
 
-_KEPT: Final = {span.bucket_ms: span.buckets for span in sorted(SPANS.values())}
-"""The number of buckets that a ring keeps, which is what its longest period needs."""
+_KEPT: Final = tuple({span.ring: span for span in sorted(SPANS.values())}.values())
+"""The longest period of each ring, which determines how many buckets the ring keeps."""
+_DAY: Final = SPANS[Period.DAY]
 
 
-class Tally:
-    """One flow of one asset during a block: the stored rings, and what the block adds to them.
+def column_of(period: int, of_payments: bool) -> int:
+    """Return the position in `Tally.earlier` of a period's amount or number of payments."""
+    return 2 * (period - Period.HOUR) + of_payments
 
-    All payments of a block fall into the same bucket, so counting one takes two additions.
+
+_DAY_MINOR: Final = column_of(Period.DAY, False)
+
+
+class _Ring(Struct, array_like=True, gc=False):
+    """The modifiable form of a `Ring`."""
+
+    since_ms: int
+    indexes: list[int]
+    amounts_minor: list[int]
+    payments: list[int]
+
+    def add(self, index: int, amount_minor: int, payments: int) -> None:
+        at = bisect_right(self.indexes, index)
+        if not at or self.indexes[at - 1] != index:
+            self.indexes.insert(at, index)
+            self.amounts_minor.insert(at, 0)
+            self.payments.insert(at, 0)
+            at += 1
+        total_minor = self.amounts_minor[at - 1] + amount_minor
+        self.amounts_minor[at - 1] = min(total_minor, AMOUNT_MINOR_MAX)
+        self.payments[at - 1] += payments
+
+
+_Rings: TypeAlias = list[_Ring | None]
+_decode: Final = msgpack.Decoder(_Rings).decode
+_encode: Final = msgpack.Encoder().encode
+
+
+class Tally(Struct, array_like=True, gc=False):
+    """The modifiable form of a `Counter`, with the same fields and encoding.
+
+    Call `advance` before reading `earlier` or adding to `amount_minor` and `payments`.
     """
 
-    __slots__ = ("amount_minor", "payments", "rings")
+    slot: int
+    amount_minor: int = 0
+    payments: int = 0
+    earlier: tuple[int, ...] = (0, 0) * len(SPANS)
+    ring_bits: int = 0
+    rings: Raw = Raw(_encode([None] * len(_KEPT)))
 
-    def __init__(self) -> None:
-        self.rings: dict[int, Counter] = {}
-        """The stored counters, by bucket length."""
-        self.amount_minor = 0
-        self.payments = 0
+    def advance(self, time_ms: int) -> None:
+        """Move to the slot of `time_ms`, and drop the buckets that have expired by then."""
+        self._store(self._filled_rings(), time_ms)
 
-    def stored(self, span: Span, time_ms: int) -> tuple[int, int]:
-        """Return the minor units and payments of earlier blocks in the period up to `time_ms`."""
-        ring = self.rings.get(span.bucket_ms)
-        amount_minor = payments = 0
-        oldest = time_ms // span.bucket_ms - span.buckets
-        for index, amount, count in () if ring is None else ring.buckets:
-            if index > oldest:
-                amount_minor += amount
-                payments += count
-        return amount_minor, payments
+    def start(self, ring_bits: int, time_ms: int) -> None:
+        """Start the rings in `ring_bits` that do not exist yet. They exclude earlier payments."""
+        if ring_bits & ~self.ring_bits:
+            rings = self._filled_rings()
+            for at, ring in enumerate(rings):
+                if ring is None and ring_bits >> at & 1:
+                    rings[at] = _Ring(time_ms, [], [], [])
+            self.ring_bits |= ring_bits
+            self._store(rings, time_ms)
 
-    def absorb(self, other: "Tally") -> None:
+    def absorb(self, other: "Tally", time_ms: int) -> None:
         """Add everything that `other` has counted, when its account joins a customer."""
-        self.amount_minor += other.amount_minor
-        self.payments += other.payments
-        for bucket_ms, theirs in other.rings.items():
-            ours = self.rings.get(bucket_ms, theirs)
-            sums: dict[int, tuple[int, int]] = {}
-            for index, amount, count in theirs.buckets + (() if ours is theirs else ours.buckets):
-                before = sums.get(index, (0, 0))
-                sums[index] = _saturated(before[0] + amount), before[1] + count
-            buckets = tuple((index, *sums[index]) for index in sorted(sums))
-            since_ms = max(ours.since_ms, theirs.since_ms)
-            self.rings[bucket_ms] = Counter(ours.asset, ours.flow, bucket_ms, since_ms, buckets)
+        rings = self._filled_rings()
+        for at, theirs in enumerate(other._filled_rings()):
+            ours = rings[at]
+            if ours is None:
+                rings[at] = theirs
+            elif theirs is not None:
+                ours.since_ms = max(ours.since_ms, theirs.since_ms)
+                for each in zip(theirs.indexes, theirs.amounts_minor, theirs.payments, strict=True):
+                    ours.add(*each)
+        self.ring_bits |= other.ring_bits
+        self._store(rings, time_ms)
 
-    def after_block(self, time_ms: int) -> Iterator[Counter]:
-        """Yield the counters with this block's payments, and without expired buckets."""
-        for bucket_ms in sorted(self.rings):
-            ring, now = self.rings[bucket_ms], time_ms // bucket_ms
-            buckets, oldest = ring.buckets, now - _KEPT[bucket_ms]
-            if buckets and buckets[0][0] <= oldest:
-                buckets = tuple([each for each in buckets if each[0] > oldest])
-            if self.payments:
-                amount_minor, payments = self.amount_minor, self.payments
-                if buckets and buckets[-1][0] == now:
-                    amount_minor += buckets[-1][1]
-                    payments += buckets[-1][2]
-                    buckets = buckets[:-1]
-                buckets += ((now, _saturated(amount_minor), payments),)
-            if buckets is not ring.buckets:
-                ring = Counter(ring.asset, ring.flow, bucket_ms, ring.since_ms, buckets)
-            yield ring
+    def since_ms(self, span: Span) -> int | None:
+        """Return when the ring of a period started, or None if it has not."""
+        ring = _decode(self.rings)[span.ring]
+        return None if ring is None else ring.since_ms
 
+    def hours(self, time_ms: int) -> list[tuple[int, int]]:
+        """Return (hours since the Unix epoch, minor units) for the day up to `time_ms`."""
+        ring, oldest = self._filled_rings()[_DAY.ring], time_ms // _DAY.bucket_ms - _DAY.buckets
+        buckets = () if ring is None else zip(ring.indexes, ring.amounts_minor, strict=True)
+        return [each for each in buckets if each[0] > oldest]
 
-def _saturated(amount_minor: int) -> int:
-    return min(amount_minor, AMOUNT_MINOR_MAX)
+    def day_minor(self, time_ms: int) -> int:
+        """Return the amount of the day up to `time_ms`. This needs no call of `advance`."""
+        if self.slot * SLOT_MS // _DAY.bucket_ms == time_ms // _DAY.bucket_ms:
+            return self.earlier[_DAY_MINOR] + self.amount_minor
+        return sum([amount_minor for _, amount_minor in self.hours(time_ms)])
+
+    def _filled_rings(self) -> _Rings:
+        """Return a copy of the rings that includes the current slot's payments."""
+        rings = _decode(self.rings)
+        if self.payments:
+            time_ms = self.slot * SLOT_MS
+            for at, ring in enumerate(rings):
+                if ring is not None:
+                    ring.add(time_ms // _KEPT[at].bucket_ms, self.amount_minor, self.payments)
+        return rings
+
+    def _store(self, rings: _Rings, time_ms: int) -> None:
+        """Replace the counter's contents with `rings`, as of `time_ms`."""
+        earlier: list[int] = []
+        for span in SPANS.values():
+            ring = rings[span.ring]
+            if ring is None:
+                earlier += 0, 0
+                continue
+            first = bisect_right(ring.indexes, time_ms // span.bucket_ms - span.buckets)
+            total_minor = min(sum(ring.amounts_minor[first:]), AMOUNT_MINOR_MAX)
+            earlier += total_minor, sum(ring.payments[first:])
+            if first and span is _KEPT[span.ring]:
+                del ring.indexes[:first], ring.amounts_minor[:first], ring.payments[:first]
+        self.slot, self.amount_minor, self.payments = time_ms // SLOT_MS, 0, 0
+        self.earlier, self.rings = tuple(earlier), Raw(_encode(rings))

@@ -7,13 +7,15 @@ afterwards. The result is informational. `LimitStatus.for_customer` defines what
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, replace
 
+from tallystick.contracts.aml.control_state import DEFERRED
 from tallystick.contracts.aml.controls import AccountFacts, Controls
 from tallystick.contracts.aml.counters import SPANS
 from tallystick.contracts.aml.measures import Source
-from tallystick.contracts.aml.measures.definition import Attempt, Measure, Observer
-from tallystick.contracts.aml.profile import Profile, Rule
-from tallystick.network.proofs.control_records import Flow, IncomingFinding, Restriction
-from tallystick.network.wire.transactions.controls import NOT_ASSESSED, LimitRow, Period
+from tallystick.contracts.aml.measures.definition import Attempt, Measure
+from tallystick.contracts.aml.profile import Profile
+from tallystick.contracts.aml.rule_sets import Rule
+from tallystick.network.proofs.control_records import IncomingFinding, Restriction
+from tallystick.network.wire.transactions.controls import NOT_ASSESSED, LimitRow
 
 _NO_PAYMENT = Attempt(0, 0, b"", b"")
 
@@ -107,7 +109,7 @@ def limit_status(controls: Controls, name: bytes, assets: Iterable[str]) -> Limi
     for asset in sorted(assets):
         profile = controls.full_profile(name, asset)
         bank = profile.bank
-        rows += (_row_status(profile, *each) for each in profile.outgoing + profile.incoming)
+        rows += (_row_status(profile, r) for r in profile.rules.outgoing + profile.rules.incoming)
     own = controls.of_account(name)
     linked = controls.of_customer(bank, own.customer) if own.customer and bank is not None else None
     confidential = ConfidentialStatus(
@@ -118,35 +120,21 @@ def limit_status(controls: Controls, name: bytes, assets: Iterable[str]) -> Limi
         own.incoming,
         own.incoming_total,
     )
-    return LimitStatus(tuple(rows), tuple(sorted(own.reserved.items())), confidential)
+    return LimitStatus(tuple(rows), own.reserved, confidential)
 
 
-def _row_status(profile: Profile, rule: Rule, observe: Observer) -> RowStatus:
+def _row_status(profile: Profile, rule: Rule) -> RowStatus:
     row, measure = rule.row, rule.measure
-    used = None if measure.attested else observe(_NO_PAYMENT)
-    headroom = None if used is None else max(0, row.threshold - measure.trips_at_threshold - used)
-    since_ms = None
-    if row.period and measure.flow is not None:
-        rings = profile.state_of(row).tally(profile.asset, int(measure.flow)).rings
-        since_ms = rings[SPANS[row.period].bucket_ms].since_ms
+    used = None if measure.attested else profile.observe(rule, _NO_PAYMENT)
+    headroom = None if used is None else max(0, rule.allowed_max - used)
+    tally = profile.scopes[rule.scope][rule.flow] if rule.window_s else None
+    since_ms = None if tally is None else tally.since_ms(SPANS[row.period])
     return RowStatus(profile.asset, rule.source, row, measure, used, headroom, since_ms)
 
 
 def deferred_hours(
     controls: Controls, name: bytes, asset: str, time_ms: int
 ) -> tuple[tuple[int, int], ...]:
-    """Return the parts of `deferred_minor` as (hours since the Unix epoch, minor units)."""
-    day, tally = (
-        SPANS[Period.DAY],
-        controls.full_profile(name, asset).own.tallies.get((asset, int(Flow.DEFERRED))),
-    )
-    ring = None if tally is None else tally.rings.get(day.bucket_ms)
-    oldest = time_ms // day.bucket_ms - day.buckets
-    buckets = () if ring is None else ring.buckets
-    return tuple((hour, minor) for hour, minor, _ in buckets if hour > oldest)
-
-
-def deferred_minor(controls: Controls, name: bytes, asset: str) -> int:
-    """Return the account's reserved and queued payments that count towards its 24-hour limit."""
-    profile = controls.profiles[name, asset]
-    return 0 if profile is None else profile.deferred_minor()
+    """Return `Controls.deferred_minor` by hour, as (hours since the Unix epoch, minor units)."""
+    tally = controls.of_account(name).flows(asset)[DEFERRED]
+    return () if tally is None else tuple(tally.hours(time_ms))

@@ -4,17 +4,24 @@ A profile is built when a block first needs it, so that further payments only co
 `tallystick.contracts.aml.controls` builds profiles and combines both sides of a payment.
 """
 
-from collections.abc import Iterable
 from typing import Final, Protocol, TypeAlias
 
 from msgspec import Struct
 
-from tallystick.contracts.aml.control_state import ControlState
-from tallystick.contracts.aml.counters import SPANS, Tally
-from tallystick.contracts.aml.measures import MEASURES, Source, rule_number
-from tallystick.contracts.aml.measures.definition import Attempt, Measure, Observer
-from tallystick.contracts.aml.rule_outcome import ALLOW, HOLD, REJECT
-from tallystick.network.proofs.control_records import Flow, StoredLimitSet
+from tallystick.contracts.aml.control_state import (
+    DEFERRED,
+    HELD,
+    RECEIVED,
+    SENT,
+    ControlState,
+    Flows,
+    start_rings,
+)
+from tallystick.contracts.aml.counters import SLOT_MS, SPANS, Tally
+from tallystick.contracts.aml.measures import Source
+from tallystick.contracts.aml.measures.definition import Attempt
+from tallystick.contracts.aml.rule_outcome import ALLOW, REJECT
+from tallystick.contracts.aml.rule_sets import ACCOUNT, Rings, Rule, RuleSet
 from tallystick.network.proofs.governance_records import SCORE_MAX
 from tallystick.network.wire.bounds import AMOUNT_MINOR_MAX
 from tallystick.network.wire.transactions.controls import (
@@ -33,52 +40,8 @@ MISSING: Final = SCORE_MAX + 1
 STOPS_DEBITS: Final = int(RestrictionFlag.NO_DEBITS | RestrictionFlag.CLOSED)
 STOPS_CREDITS: Final = int(RestrictionFlag.NO_CREDITS | RestrictionFlag.CLOSED)
 
-_SENT, _RECEIVED, _HELD, _DEFERRED = map(int, Flow)
 _NETWORK: Final = Source.NETWORK
-_NEVER_HELD: Final = Tally()
-_DAY: Final = SPANS[Period.DAY]
-
-
-class Rule(Struct, frozen=True):
-    """A limit row, with everything about it that does not depend on the account."""
-
-    row: LimitRow
-    measure: Measure
-    source: Source
-    stored: StoredLimitSet
-    number: int
-    unit: int
-    window_s: int
-    ring: tuple[int, int] | None
-    """The flow and bucket length of the counter that the row reads, if it has a rolling period."""
-
-
-Check: TypeAlias = tuple[Rule, Observer]
-"""A rule with its observer for one account."""
-
-
-def rules_in(source: Source, stored: StoredLimitSet | None) -> tuple[Rule, ...]:
-    """Return the rules of a limit set."""
-    if stored is None:
-        return ()
-    return tuple(
-        Rule(
-            row,
-            MEASURES[row.measure],
-            source,
-            stored,
-            rule_number(source, row),
-            int(MEASURES[row.measure].unit),
-            SPANS[row.period].seconds if row.period else 0,
-            _ring_of(row),
-        )
-        for row in stored.rows
-    )
-
-
-def _ring_of(row: LimitRow) -> tuple[int, int] | None:
-    flow = MEASURES[row.measure].flow
-    return (int(flow), SPANS[row.period].bucket_ms) if row.period and flow is not None else None
+_DAY_RING: Final = 1 << SPANS[Period.DAY].ring
 
 
 class Surroundings(Protocol):
@@ -87,6 +50,8 @@ class Surroundings(Protocol):
     time_ms: int
 
     def holdings_of(self, name: bytes, asset: str) -> int: ...
+
+    def customer_holdings(self, customer: ControlState, asset: str) -> int: ...
 
     def assessment(self, bank: int, digest: bytes, for_network: bool) -> Assessment: ...
 
@@ -105,7 +70,7 @@ class RowVerdict(Struct, gc=False):
 class Profile:
     """One account's controls in one asset during a block. Implements `definition.Inputs`."""
 
-    __slots__ = ("_around", "_deferred_before", "_holdings", "_incoming", "_outgoing", "_rules", "asset", "bank", "blocked_minor", "customer", "flags", "is_active", "name", "own", "received", "sent")  # fmt: skip
+    __slots__ = ("_around", "asset", "bank", "blocked_minor", "customer", "flags", "name", "own", "rules", "scopes")  # fmt: skip
 
     def __init__(
         self,
@@ -113,91 +78,95 @@ class Profile:
         place: tuple[int, bytes, str],
         own: ControlState,
         customer: ControlState | None,
-        rules: tuple[Rule, ...],
+        rules: RuleSet,
+        rings: Rings,
     ) -> None:
-        """Bind `rules` to the account and asset in `place`: (bank, account id, asset code)."""
+        """Bind `rules` to the account and asset in `place`: (bank, account id, asset code).
+
+        This brings the counters up to the block's time, and starts those of `rings` that are new.
+        """
         self._around = around
         self.bank, self.name, self.asset = place
-        self.own, self.customer = own, customer
+        self.own, self.customer, self.rules = own, customer, rules
         self.flags = self.blocked_minor = 0
-        for each in own.restrictions + (customer.restrictions if customer else ()):
+        asset, restrictions, time_ms = self.asset, own.restrictions, around.time_ms
+        self.scopes: tuple[Flows, ...] = (own.flows(asset),)
+        """The account's counters, and then its customer's if it has one."""
+        if customer is not None:
+            self.scopes += (customer.flows(asset),)
+            restrictions += customer.restrictions
+        for each in restrictions:
             self.flags |= each.flags
-            self.blocked_minor += each.amount_minor if each.asset == self.asset else 0
-        self._rules = rules
-        self._outgoing: list[Check] | None = None
-        self._incoming: list[Check] | None = None
-        for rule in rules:
-            if rule.ring is not None:
-                self.state_of(rule.row).start_ring(self.asset, *rule.ring, around.time_ms)
-        self.sent, self.received = self._counted(_SENT), self._counted(_RECEIVED)
-        self.is_active = bool(self.flags or rules or self.sent or self.received)
-        """False if nothing checks or counts a payment, as for an account that only reserves."""
-        self._deferred_before: int | None = None
-        self._holdings: tuple[Attempt, int] | None = None
+            self.blocked_minor += each.amount_minor if each.asset == asset else 0
+        for flows in self.scopes:
+            _advance(flows, time_ms)
+        for scope, flow, ring_bits in rings:
+            tally = self.scopes[scope][flow]
+            if tally is None or ring_bits & ~tally.ring_bits:
+                start_rings(self.scopes[scope], flow, ring_bits, time_ms)
 
-    @property
-    def outgoing(self) -> list[Check]:
-        """The rows on sending, bound on first use. Most accounts use one side in a block."""
-        if self._outgoing is None:
-            self._outgoing = self._bound(incoming=False)
-        return self._outgoing
+    # -- Evaluation --------------------------------------------------------------------------------
 
-    @property
-    def incoming(self) -> list[Check]:
-        """The rows on receiving, bound on first use."""
-        if self._incoming is None:
-            self._incoming = self._bound(incoming=True)
-        return self._incoming
-
-    def _bound(self, incoming: bool) -> list[Check]:
-        return [
-            (rule, rule.measure.observer(self, rule.row, rule.source is _NETWORK))
-            for rule in self._rules
-            if rule.measure.incoming is incoming
-        ]
-
-    def _states(self) -> tuple[ControlState, ...]:
-        return (self.own,) if self.customer is None else (self.own, self.customer)
-
-    def _counted(self, flow: int) -> list[Tally]:
-        key, found = (self.asset, flow), []
-        for state in self._states():
-            tally = state.tallies.get(key)
-            if tally is not None and tally.rings:
-                found.append(tally)
-        return found
-
-    def state_of(self, row: LimitRow) -> ControlState:
-        """Return the controls in which a row counts. An unlinked account is its own customer."""
-        return self.customer if row.per_customer and self.customer is not None else self.own
-
-    def total(self, row: LimitRow, flow: int, of_payments: bool) -> Observer:
-        """See `Inputs.total`.
-
-        Held payments count, or releases could exceed a cap. They do not count for a row that holds,
-        or one large payment would send every small one to review.
+    def observe(self, rule: Rule, attempt: Attempt) -> int | None:
+        """Return the value that a rule compares with its threshold, including the payment, or None
+        if an input is missing.
         """
-        state, span, time_ms = self.state_of(row), SPANS[row.period], self._around.time_ms
-        tally = state.tallies[self.asset, flow]
-        stored = tally.stored(span, time_ms)[of_payments]
-        held = _NEVER_HELD
-        if flow == _SENT and row.action != HOLD:
-            held = state.tally(self.asset, _HELD)
-            stored += held.stored(span, time_ms)[of_payments] if held.rings else 0
-        if of_payments:
-            return lambda attempt: stored + tally.payments + held.payments + attempt.legs
-        return lambda attempt: (
-            stored + tally.amount_minor + held.amount_minor + attempt.amount_minor
-        )
+        flows = self.scopes[rule.scope]
+        if not rule.window_s or (tally := flows[rule.flow]) is None:
+            return rule.measure.observe(self, rule.row, rule.source is _NETWORK, attempt)
+        if rule.counts_payments:
+            total = tally.earlier[rule.column] + tally.payments + attempt.legs
+        else:
+            total = tally.earlier[rule.column] + tally.amount_minor + attempt.amount_minor
+        if (held := flows[HELD]) is not None and rule.counts_held:
+            total += held.earlier[rule.column]
+            total += held.payments if rule.counts_payments else held.amount_minor
+        return total
+
+    def judge(self, rules: tuple[Rule, ...], attempt: Attempt) -> RowVerdict:
+        """Evaluate one side's rules. A finding's headroom assumes that the payment settles."""
+        findings: list[RowFinding] = []
+        verdict = RowVerdict(findings)
+        for rule in rules:
+            row, observed = rule.row, self.observe(rule, attempt)
+            if observed is None:
+                observed, outcome, headroom = MISSING, row.if_missing, 0
+            elif observed <= rule.allowed_max:
+                outcome, headroom = ALLOW, row.threshold - observed
+            else:
+                observed, outcome, headroom = min(observed, AMOUNT_MINOR_MAX), row.action, 0
+                verdict.visible |= row.visible
+                verdict.blocks_amount |= rule.measure.blocks_amount and outcome == REJECT
+            if outcome > verdict.action:
+                verdict.action = outcome
+            findings.append(
+                (
+                    rule.number,
+                    rule.height,
+                    outcome,
+                    rule.unit,
+                    rule.window_s,
+                    observed,
+                    row.threshold,
+                    headroom,
+                )
+            )
+        return verdict
+
+    def receives_freely(self, attempt: Attempt) -> bool:
+        """Return whether an incoming payment meets no restriction and triggers no row."""
+        for rule in self.rules.incoming:
+            observed = self.observe(rule, attempt)
+            if observed is None or observed > rule.allowed_max:
+                return False
+        return not self.flags
 
     def holdings(self, row: LimitRow, attempt: Attempt) -> tuple[int, bool]:
-        """See `Inputs.holdings`. A customer's accounts are read once for all rows of a payment."""
-        names, read = self.state_of(row).members, self._around.holdings_of
-        if not names:
-            return read(self.name, self.asset), attempt.counterparty == self.name
-        if self._holdings is None or self._holdings[0] is not attempt:
-            self._holdings = attempt, sum([read(name, self.asset) for name in names])
-        return self._holdings[1], attempt.counterparty in names
+        """See `Inputs.holdings`."""
+        around, customer, payer = self._around, self.customer, attempt.counterparty
+        if customer is None or not row.per_customer:
+            return around.holdings_of(self.name, self.asset), payer == self.name
+        return around.customer_holdings(customer, self.asset), payer in customer.members
 
     def assessment(self, digest: bytes, for_network: bool) -> Assessment:
         """See `Inputs.assessment`."""
@@ -205,36 +174,35 @@ class Profile:
 
     def deferred_minor(self) -> int:
         """Return the reserved and queued payments of the last day, which count towards rule R04."""
-        tally = self.own.tallies.get((self.asset, _DEFERRED))
-        if tally is None:
-            return 0
-        if self._deferred_before is None:
-            self._deferred_before = tally.stored(_DAY, self._around.time_ms)[0]
-        total_minor = self._deferred_before + tally.amount_minor
-        # Drop an expired ring, or one authorization would leave a record permanently.
-        self.own.dirty |= not total_minor
-        return total_minor
+        tally = self.scopes[ACCOUNT][DEFERRED]
+        return 0 if tally is None else tally.day_minor(self._around.time_ms)
+
+    # -- Counting ----------------------------------------------------------------------------------
 
     def count_sent(self, attempt: Attempt) -> None:
         """Count an outgoing payment that has passed its limits."""
-        for tally in self.sent:
-            tally.amount_minor += attempt.amount_minor
-            tally.payments += attempt.legs
+        for flows in self.scopes:
+            if (tally := flows[SENT]) is not None:
+                tally.amount_minor += attempt.amount_minor
+                tally.payments += attempt.legs
+
+    def count_received(self, amount_minor: int, payments: int) -> None:
+        """Count an incoming payment. Negative values take back one that was just counted."""
+        for flows in self.scopes:
+            if (tally := flows[RECEIVED]) is not None:
+                tally.amount_minor += amount_minor
+                tally.payments += payments
 
     def count_deferred(self, attempt: Attempt) -> None:
         """Count an outgoing payment that has passed its limits, and is reserved or queued."""
         self.count_sent(attempt)
-        time_ms = self._around.time_ms
-        _add(self.own.start_ring(self.asset, _DEFERRED, _DAY.bucket_ms, time_ms), attempt)
+        _add(start_rings(self.scopes[ACCOUNT], DEFERRED, _DAY_RING, self._around.time_ms), attempt)
 
     def count_held(self, attempt: Attempt) -> None:
         """Count an outgoing payment that is held for review, in every period that is counted."""
-        for state in self._states():
-            rings = state.tally(self.asset, _SENT).rings
-            for bucket_ms in rings:
-                state.start_ring(self.asset, _HELD, bucket_ms, self._around.time_ms)
-            if rings:
-                _add(state.tally(self.asset, _HELD), attempt)
+        for flows in self.scopes:
+            if (sent := flows[SENT]) is not None:
+                _add(start_rings(flows, HELD, sent.ring_bits, self._around.time_ms), attempt)
 
 
 def _add(tally: Tally, attempt: Attempt) -> None:
@@ -242,41 +210,21 @@ def _add(tally: Tally, attempt: Attempt) -> None:
     tally.payments += attempt.legs
 
 
-def all_pass(checks: Iterable[Check], attempt: Attempt) -> bool:
-    """Return whether every row has its input and is within its threshold, without findings."""
-    for rule, observe in checks:
-        observed = observe(attempt)
-        if observed is None or observed + rule.measure.trips_at_threshold > rule.row.threshold:
-            return False
-    return True
+def _advance(flows: Flows, time_ms: int) -> None:
+    """Bring the counters that rows read up to `time_ms`.
 
-
-def judge_rows(checks: Iterable[Check], attempt: Attempt) -> RowVerdict:
-    """Evaluate every row for a payment. A finding's headroom assumes that the payment settles."""
-    verdict = RowVerdict([])
-    for rule, observe in checks:
-        row, measure = rule.row, rule.measure
-        observed, threshold = observe(attempt), row.threshold
-        if observed is None:
-            observed, outcome, headroom = MISSING, row.if_missing, 0
-        elif observed + measure.trips_at_threshold <= threshold:
-            outcome, headroom = ALLOW, threshold - observed
-        else:
-            observed, outcome, headroom = min(observed, AMOUNT_MINOR_MAX), row.action, 0
-            verdict.visible |= row.visible
-            verdict.blocks_amount |= measure.blocks_amount and outcome == REJECT
-        if outcome > verdict.action:
-            verdict.action = outcome
-        verdict.findings.append(
-            (
-                rule.number,
-                rule.stored.height,
-                outcome,
-                rule.unit,
-                rule.window_s,
-                observed,
-                threshold,
-                headroom,
-            )
-        )
-    return verdict
+    Expired counters of held and deferred payments are dropped, or one authorization would leave a
+    record permanently.
+    """
+    sent, received, held, deferred = flows
+    slot = time_ms // SLOT_MS
+    if sent is not None and sent.slot < slot:
+        sent.advance(time_ms)
+    if received is not None and received.slot < slot:
+        received.advance(time_ms)
+    if held is not None and held.slot < slot:
+        held.advance(time_ms)
+        if not any(held.earlier):
+            flows[HELD] = None
+    if deferred is not None and not deferred.day_minor(time_ms):
+        flows[DEFERRED] = None

@@ -14,12 +14,13 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from tallystick.contracts.aml.active_limits import NO_LIMITS, ActiveRules
+from tallystick.contracts.aml.control_state import ControlState
 from tallystick.contracts.aml.controls import AccountFacts, Controls, Credit
-from tallystick.contracts.aml.counters import SPANS
+from tallystick.contracts.aml.counters import SLOT_MS
 from tallystick.contracts.aml.evaluation import evaluate
 from tallystick.contracts.aml.measures import row_rule
 from tallystick.contracts.aml.measures.definition import Attempt
-from tallystick.contracts.aml.profile import MISSING, RowFinding, judge_rows
+from tallystick.contracts.aml.profile import MISSING, RowFinding
 from tallystick.contracts.aml.rolling_window import Window
 from tallystick.contracts.aml.rule_outcome import ALLOW, HOLD, REJECT
 from tallystick.network.proofs.aml_findings import Finding2
@@ -32,7 +33,7 @@ from tallystick.network.proofs.control_records import (
 )
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import NO_ACCOUNT
-from tallystick.network.wire.transactions.controls import NOT_ASSESSED, Assessment, LimitSet, Period
+from tallystick.network.wire.transactions.controls import NOT_ASSESSED, Assessment, LimitSet
 
 BY_RULE: Final = frozenset(
     reason.number
@@ -133,6 +134,13 @@ class RowResult(NamedTuple):
     """The names of the measures whose rows were left out for lack of a recorded result."""
 
 
+class _ReplayedControls(Controls):
+    """Controls over past balances, which also changed through payments that are not replayed."""
+
+    def customer_holdings(self, customer: ControlState, asset: str) -> int:
+        return sum(self.holdings_of(name, asset) for name in customer.members)
+
+
 class RowSimulation:
     """Replays payments in order against limit rows, with the ledger's own `Controls`.
 
@@ -157,12 +165,11 @@ class RowSimulation:
         self.accounts, self.time_ms = accounts, 0
         self._records: dict[bytes, bytes | None] = {}
         self._assessments = NOT_ASSESSED, NOT_ASSESSED
-        self._controls = Controls(self, self._assess)
+        self._controls = _ReplayedControls(self, self._assess)
         for bank, each in sets:
             self._set(bank, each)
         for name, pseudonym in customers.items():
-            customer = self._controls.of_customer(accounts[name].participant, pseudonym)
-            customer.adopt(name, self._controls.of_account(name), pseudonym)
+            self._controls.link(name, pseudonym, ())
 
     def record(self, key: bytes) -> bytes | None:
         return self._records.get(key)
@@ -177,7 +184,7 @@ class RowSimulation:
             return self._receive(payment.received)
         attempt = Attempt(sum(leg.amount_minor for leg in sent), len(sent), sent[0].creditor, b"")
         self._assessments = payment.assessments
-        verdict = judge_rows(profile.outgoing, attempt)
+        verdict = profile.judge(profile.rules.outgoing, attempt)
         result = _result_of(verdict.findings, profile.name, payment.unanswered)
         if result.action == HOLD and payment.may_wait:
             profile.count_held(attempt)
@@ -202,7 +209,9 @@ class RowSimulation:
         for profile, total in before:
             if profile.own.incoming_total > total:
                 last = profile.own.incoming[-1]
-                unit = next(rule.unit for rule, _ in profile.incoming if rule.number == last.rule)
+                unit = next(
+                    rule.unit for rule in profile.rules.incoming if rule.number == last.rule
+                )
                 seen = unit, last.window_s, last.observed, last.threshold, 0
                 return RowResult(
                     last.outcome, profile.name, Finding2(last.rule, 0, last.outcome, *seen)
@@ -211,11 +220,10 @@ class RowSimulation:
 
     def _advance(self, time_ms: int) -> None:
         """Start a new simulated block whenever the shortest counter bucket ends."""
-        bucket_ms = SPANS[Period.HOUR].bucket_ms
-        if time_ms // bucket_ms != self.time_ms // bucket_ms:
+        if time_ms // SLOT_MS != self.time_ms // SLOT_MS:
             self._records |= self._controls.records()
             self.time_ms = time_ms
-            self._controls = Controls(self, self._assess)
+            self._controls = _ReplayedControls(self, self._assess)
 
     def _set(self, bank: int | None, new: LimitSet) -> None:
         stored = StoredLimitSet(new.rows, 0, 0, b"", b"")
@@ -226,8 +234,7 @@ class RowSimulation:
             tiers = (*policy.tiers[: new.tier], stored, *policy.tiers[new.tier + 1 :])
             self._records[key] = POLICY_RECORD.encode(replace(policy, tiers=tiers))
         elif new.holder in self.accounts:
-            state = self._controls.of_account(new.holder)
-            state.limits[new.asset], state.dirty = stored, True
+            self._controls.of_account(new.holder).set_limits(new.asset, stored)
 
 
 def _result_of(

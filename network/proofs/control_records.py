@@ -85,16 +85,38 @@ class Flow(IntEnum):
     """The reserved or queued part of SENT, which the account's own 24-hour total leaves out."""
 
 
-class Counter(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, gc=False):
-    """The recent totals of one flow of one asset, in buckets of equal length."""
+_Column = Annotated[tuple[Quantity, ...], Meta(max_length=32)]
 
-    asset: AssetCode
-    flow: Annotated[int, Meta(ge=0, le=3)]
-    bucket_ms: TimeMs
+
+class Ring(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, gc=False):
+    """Totals in buckets of equal length. The lists have one entry per used bucket, oldest first."""
+
     since_ms: TimeMs
-    """When the counter started. It does not include earlier payments."""
-    buckets: Annotated[tuple[tuple[TimeMs, Quantity, Quantity], ...], Meta(max_length=32)]
-    """(block time ÷ `bucket_ms`, minor units, payments) for each used bucket, oldest first."""
+    """When the ring started. It does not include earlier payments."""
+    indexes: _Column
+    """Each bucket's block time, divided by the bucket length."""
+    amounts_minor: _Column
+    payments: _Column
+
+
+class Counter(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, gc=False):
+    """The recent totals of one flow of one asset."""
+
+    slot: TimeMs
+    """The block time of the last update, divided by five minutes."""
+    amount_minor: Quantity
+    payments: Quantity
+    """With `amount_minor`, the payments in `slot` that are not in the rings yet."""
+    earlier: Annotated[tuple[Quantity, ...], Meta(min_length=8, max_length=8)]
+    """The rings' minor units and payments in the hour, day, week and month that end with `slot`."""
+    ring_bits: Annotated[int, Meta(ge=1, le=7)]
+    """Bit n is set if ring n has started."""
+    rings: tuple[Ring | None, Ring | None, Ring | None]
+    """The rings with buckets of five minutes, one hour and one day."""
+
+
+_Counters = Annotated[tuple[Counter | None, ...], Meta(min_length=4, max_length=4)]
+_Amounts = Annotated[tuple[tuple[AssetCode, Quantity], ...], Meta(max_length=bounds.ASSETS_MAX)]
 
 
 class IncomingFinding(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
@@ -128,11 +150,11 @@ class ControlsRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields
         tuple[tuple[AssetCode, StoredLimitSet], ...], Meta(max_length=bounds.ASSETS_MAX)
     ] = ()
     """The account's own limit sets, sorted by asset."""
-    counters: Annotated[tuple[Counter, ...], Meta(max_length=10 * bounds.ASSETS_MAX)] = ()
-    """Sorted by asset, flow and bucket length."""
-    reserved: Annotated[
-        tuple[tuple[AssetCode, Quantity], ...], Meta(max_length=bounds.ASSETS_MAX)
+    counters: Annotated[
+        tuple[tuple[AssetCode, _Counters], ...], Meta(max_length=bounds.ASSETS_MAX)
     ] = ()
+    """Each asset's counters, indexed by `Flow`. Sorted by asset."""
+    reserved: _Amounts = ()
     """The funds of the account's pending payments, sorted by asset. Payments that were held before
     level 4 are not included.
     """
@@ -142,6 +164,8 @@ class ControlsRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields
     """The latest findings on incoming payments, oldest first."""
     incoming_total: Quantity = 0
     """The number of such findings so far, which shows how many are no longer listed."""
+    holdings: _Amounts = ()
+    """For a customer, the balances and `reserved` funds of all its accounts, sorted by asset."""
 
 
 class ControlsFrom(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):

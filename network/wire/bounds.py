@@ -79,7 +79,7 @@ ASSESSMENT_WAIT_MS_MAX = 2_000
 """The longest time that a limit row can make a node wait for a score or screening result."""
 
 CUSTOMER_ACCOUNTS_MAX = 32
-"""The maximum accounts of one customer. A balance cap per customer reads all of them."""
+"""The maximum accounts of one customer."""
 
 RESTRICTIONS_MAX = 16
 """The maximum restrictions on one account or customer, from the bank and the authority each."""

@@ -10,9 +10,8 @@ from contextlib import suppress
 from typing import Final, TypeAlias
 
 from tallystick.contracts.aml.active_limits import active_rules
-from tallystick.contracts.aml.controls import policy_of
 from tallystick.contracts.aml.measures import Source
-from tallystick.contracts.aml.profile import Rule, rules_in
+from tallystick.contracts.aml.rule_sets import policy_of
 from tallystick.network.proofs.control_records import (
     CONTROLS_FROM_KEY,
     CONTROLS_RECORD,
@@ -133,8 +132,7 @@ def _row_waits_ms(reader: Ledger, payment: _Outgoing, payer: AccountView) -> Ite
     own = {} if value is None else dict(CONTROLS_RECORD.decode_own(value).limits)
     for asset in payment.totals() if isinstance(payment, Instruction) else (payment.asset,):
         records = (reader.record(policy_key(bank, asset)) for bank in (None, payer.participant))
-        rules: tuple[Rule, ...] = policy_of(*records).tiers[payer.tier]
-        rules += rules_in(Source.ACCOUNT, own.get(asset))
+        rules = policy_of(*records).tiers[payer.tier].extended(Source.ACCOUNT, own.get(asset)).rules
         yield from (each.row.wait_ms for each in rules if each.measure.attested)
 
 

@@ -15,7 +15,7 @@ import msgspec
 from aiohttp import web
 from pydantic import BaseModel
 
-from tallystick.contracts.aml.limit_status import StateView, deferred_minor
+from tallystick.contracts.aml.limit_status import StateView
 from tallystick.network.proofs.governance_records import RULES_KEY
 from tallystick.network.proofs.json_format import receipt_to_bytes, to_document
 from tallystick.network.proofs.pending_records import PendingRecord, PendingState
@@ -335,7 +335,7 @@ async def account(request: web.Request) -> web.Response:
                     rules,
                     header.height,
                     header.time_ms,
-                    partial(deferred_minor, controls, id_),
+                    partial(controls.deferred_minor, id_),
                 )
                 if left.cap_minor is not None and left.limit_minor is not None
             ],

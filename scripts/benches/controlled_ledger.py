@@ -7,15 +7,17 @@ The transactions carry their account's key but no valid signature, which executi
 import gc
 import statistics
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import cache
 from hashlib import sha256
 from pathlib import Path
 from random import Random
-from typing import Any, Final
+from typing import Any, Final, TypeAlias
 
 from benches.payment_kinds import PAYMENTS, InMemoryState
 from tallystick.contracts import Account, BlockResult
+from tallystick.contracts.aml.control_state import RECEIVED, SENT, ControlState, start_rings
+from tallystick.contracts.aml.counters import SLOT_MS
 from tallystick.contracts.protocol_levels import LEVELS
 from tallystick.contracts.state import MEMBERS_KEY, MEMBERSHIP
 from tallystick.contracts.upgrade import records_of
@@ -24,11 +26,13 @@ from tallystick.network.proofs.control_records import (
     PolicyRecord,
     StoredLimitSet,
     controls_key,
+    customer_key,
     policy_key,
 )
 from tallystick.network.proofs.quorum_certificates import Certificate
+from tallystick.network.wire.bounds import CUSTOMER_ACCOUNTS_MAX, LIMIT_ROWS_MAX
 from tallystick.network.wire.errors import present
-from tallystick.network.wire.ids import Epoch, Height, NodeId, View
+from tallystick.network.wire.ids import AccountId, Epoch, Height, NodeId, View
 from tallystick.network.wire.transactions import Instruction, Leg, Transaction, Transfer
 from tallystick.network.wire.transactions.codec import body_id, body_ids, encode
 from tallystick.network.wire.transactions.controls import LimitRow, Period
@@ -52,13 +56,22 @@ SIX_ROWS: Final = tuple(
 """The amount sent per hour, day and month, the payments sent per day, and the amount received per
 day and month. No payment exceeds them.
 """
+BALANCE_CAPS: Final = tuple(
+    LimitRow(5, int(Period.PAYMENT), True, 10**12 + at, 3) for at in range(2 * LIMIT_ROWS_MAX)
+)
+"""As many balance caps per customer as the network and a bank can set."""
 
+Records: TypeAlias = dict[bytes, bytes | None]
+Prefill: TypeAlias = Callable[[Mapping[bytes, Account]], Records]
+"""Returns the controls records that a benchmark's accounts start with."""
+
+_BANK: Final = 2
 _WITNESS: Final = witness_of(1, bytes(32))
 
 
 @cache
 def account_ids(count: int) -> Sequence[bytes]:
-    return [NETWORK.account(2, 1 + at) for at in range(count)]
+    return [NETWORK.account(_BANK, 1 + at) for at in range(count)]
 
 
 def body_of(
@@ -90,27 +103,58 @@ def transfers(draw: Random, names: Sequence[bytes], count: int, now_ms: int) -> 
     ]
 
 
+def full_counters(accounts: Mapping[bytes, Account]) -> Records:
+    """Return the controls of accounts that have used every bucket of `SIX_ROWS`."""
+    state = ControlState()
+    days = range(CREATED_MS - 32 * 24 * HOUR_MS, CREATED_MS - HOUR_MS, HOUR_MS)
+    for time_ms in *days, *range(CREATED_MS - HOUR_MS, CREATED_MS + 1, SLOT_MS):
+        for flow, ring_bits in (SENT, 0b111), (RECEIVED, 0b110):
+            tally = start_rings(state.flows("USD"), flow, ring_bits, time_ms)
+            tally.amount_minor, tally.payments = 2_500, 1
+    return {controls_key(name, each.seed): state.encoded() for name, each in accounts.items()}
+
+
+def largest_customers(accounts: Mapping[bytes, Account]) -> Records:
+    """Return the controls of accounts that are linked in groups of the maximum size."""
+    records: Records = {}
+    names = tuple(accounts)
+    for first in range(0, len(names), CUSTOMER_ACCOUNTS_MAX):
+        pseudonym = sha256(names[first]).digest()
+        customer = ControlState(members=names[first : first + CUSTOMER_ACCOUNTS_MAX])
+        for name in customer.members:
+            customer.add_holdings("USD", accounts[name].balance("USD"))
+            records[controls_key(name, accounts[name].seed)] = ControlState(pseudonym).encoded()
+        records[customer_key(_BANK, pseudonym)] = customer.encoded()
+    return records
+
+
 class BenchLedger:
     """A ledger with funded accounts, to which a benchmark appends final blocks."""
 
     def __init__(
-        self, folder: Path, level: int, accounts: int, rows: tuple[LimitRow, ...] = ()
+        self,
+        folder: Path,
+        level: int,
+        accounts: int,
+        rows: tuple[LimitRow, ...] = (),
+        prefill: Prefill | None = None,
     ) -> None:
+        """Create the ledger. The rows that do not fit into the network's set become the bank's."""
         self.store = scratch_in(folder)
         self.ledger = Ledger(NETWORK.genesis, self.store)
         self.names = account_ids(accounts)
         members = present(self.ledger.state.record(MEMBERS_KEY), "the validator set is missing")
-        records: dict[bytes, bytes | None] = {
-            **records_of(LEVELS[level], MEMBERSHIP.decode(members))
-        }
-        if rows:
-            stored = StoredLimitSet(rows, 0, CREATED_MS, b"", b"")
-            records[policy_key(None, "USD")] = POLICY_RECORD.encode(PolicyRecord(1, (stored,) * 4))
+        records: Records = {**records_of(LEVELS[level], MEMBERSHIP.decode(members))}
+        for bank, own in (None, rows[:LIMIT_ROWS_MAX]), (_BANK, rows[LIMIT_ROWS_MAX:]):
+            if own:
+                policy = PolicyRecord(1, (StoredLimitSet(own, 0, CREATED_MS, b"", b""),) * 4)
+                records[policy_key(bank, "USD")] = POLICY_RECORD.encode(policy)
         funds, keys = (("USD", 10**9),), (_WITNESS.key,)
         opened = {
-            name: Account(2, 1 + at, 0, 1, keys, funds, seed=sha256(name).digest()[:16])
+            name: Account(_BANK, 1 + at, 0, 1, keys, funds, seed=sha256(name).digest()[:16])
             for at, name in enumerate(self.names)
         }
+        records |= prefill(opened) if prefill else {}
         self.ledger.state.begin(BlockResult(opened, records, [], [], {}, [], {}))
         self.store.write([self.ledger.rows.drain()])
 
@@ -127,24 +171,16 @@ class BenchLedger:
         self.store.write([ledger.rows.drain()])
         return time.thread_time() - began_s, layer.changes
 
-    def authorize(self, count: int, now_ms: int) -> None:
-        """Open `count` authorizations, spread evenly over the accounts, that expire in an hour."""
+    def authorize(self, count: int, now_ms: int, until_ms: int) -> None:
+        """Open `count` authorizations, spread evenly over the accounts, until `until_ms`."""
         draw, names = Random(2), self.names
         for first in range(0, count, 500):
             bodies = []
             for at in range(first, min(count, first + 500)):
                 payer, payee = names[at % len(names)], names[(at + 1) % len(names)]
-                own = {"legs": (Leg(payer, payee, "USD", 1),), "capturer": payee}  # type: ignore[arg-type]  # the ids are plain bytes
-                bodies.append(
-                    body_of(
-                        Instruction,
-                        payer,
-                        draw.randbytes(32),
-                        now_ms,
-                        settle_by_ms=now_ms + HOUR_MS,
-                        **own,
-                    )
-                )
+                leg = Leg(AccountId(payer), AccountId(payee), "USD", draw.randint(1, 50_000))
+                own = {"legs": (leg,), "capturer": payee, "settle_by_ms": until_ms}
+                bodies.append(body_of(Instruction, payer, draw.randbytes(32), now_ms, **own))
             self.append(bodies, now_ms)
 
     def open_count(self) -> int:

@@ -12,39 +12,61 @@ import tempfile
 from contextlib import ExitStack, closing
 from pathlib import Path
 from random import Random
+from typing import NamedTuple
 
 from benches.controlled_ledger import (
+    BALANCE_CAPS,
     HOUR_MS,
     NETWORK,
     SIX_ROWS,
+    WARM_UP_ROUNDS,
     BenchLedger,
+    Prefill,
     describe_growth,
+    full_counters,
+    largest_customers,
     measure_rounds,
     state_growth,
     transfers,
 )
 from benches.payment_kinds import PAYMENTS
 from tallystick.network.proofs.pending_records import DUE_MARK_KEY
+from tallystick.network.wire.bounds import PENDING_MS_MAX
+from tallystick.network.wire.transactions.controls import LimitRow
 from tallystick.node.core.events import CheckedBody
 from vectors.examples import CREATED_MS
 
+
+class Case(NamedTuple):
+    """A ledger to measure, and the name of the case that it is compared with."""
+
+    level: int
+    baseline: str | None
+    rows: tuple[LimitRow, ...] = ()
+    prefill: Prefill | None = None
+
+
 OPEN = "level 5, open authorizations"
 CASES = {
-    "level 3": (3, (), None),
-    "level 3 again": (3, (), "level 3"),
-    "level 4, no row": (4, (), "level 3"),
-    "level 4, six rows": (4, SIX_ROWS, "level 3"),
-    "level 5": (5, (), "level 4, no row"),
-    OPEN: (5, (), "level 5"),
+    "level 3": Case(3, None),
+    "level 3 again": Case(3, "level 3"),
+    "level 4, no row": Case(4, "level 3"),
+    "level 4, six rows": Case(4, "level 3", SIX_ROWS),
+    "six rows, full counters": Case(4, "level 3", SIX_ROWS, full_counters),
+    "16 balance caps per customer": Case(4, "level 3", BALANCE_CAPS, largest_customers),
+    "level 5": Case(5, "level 4, no row"),
+    OPEN: Case(5, "level 5"),
 }
-"""Each case's protocol level, limit rows and baseline. The second case shows the noise."""
+"""The second case shows the noise."""
 
 
-def measure(benches: dict[str, BenchLedger], rounds: int) -> tuple[dict[str, list[float]], float]:
+def measure(
+    benches: dict[str, BenchLedger], rounds: int, block_ms: int
+) -> tuple[dict[str, list[float]], float]:
     """Return each case's ledger cost per round, and the cost of admission, in µs per payment."""
 
     def block_of(draw: Random, at: int) -> tuple[list[CheckedBody], int]:
-        now_ms = CREATED_MS + 1_000 + 10 * at
+        now_ms = CREATED_MS + 1_000 + block_ms * at
         return transfers(draw, benches[OPEN].names, PAYMENTS, now_ms), now_ms
 
     return measure_rounds(benches, rounds, block_of)
@@ -53,7 +75,7 @@ def measure(benches: dict[str, BenchLedger], rounds: int) -> tuple[dict[str, lis
 def report(costs: dict[str, list[float]], admission_us: float) -> None:
     print(f"CPU time per Transfer in µs. Admission costs {admission_us:.1f} in every case.")
     print(f"{'case':30}{'ledger':>8}{'added':>8}{'ratio':>8}{'with admission':>16}  baseline")
-    for name, (_, _, baseline) in CASES.items():
+    for name, (_, baseline, _, _) in CASES.items():
         pairs = list(zip(costs[name], costs[baseline or name], strict=True))
         added = statistics.median(mine - base for mine, base in pairs)
         alone, whole = (
@@ -64,9 +86,9 @@ def report(costs: dict[str, list[float]], admission_us: float) -> None:
         print(f"{name:30}{ledger_us:8.1f}{added:8.1f}{alone:8.3f}{whole:16.3f}  {baseline or ''}")
 
 
-def expire(bench: BenchLedger, count: int) -> None:
+def expire(bench: BenchLedger, count: int, now_ms: int) -> None:
     """Let all open authorizations expire together, and report the largest and slowest block."""
-    now_ms, outcomes, took_s = CREATED_MS + 2 * HOUR_MS, [0], [0.0]
+    outcomes, took_s = [0], [0.0]
     while sum(outcomes) < count and bench.ledger.state.record(DUE_MARK_KEY) is not None:
         seconds, result = bench.append((), now_ms)
         outcomes.append(len(result.outcomes))
@@ -88,18 +110,27 @@ def main(words: list[str]) -> int:
     parser.add_argument(
         "--authorizations", type=int, default=100_000, help="at most 1,000 per account"
     )
+    parser.add_argument(
+        "--block-ms",
+        type=int,
+        default=10,
+        help="block time between blocks; from 300000, every block rewrites the counters' rings",
+    )
     options = parser.parse_args(words)
     if options.rounds < 1 or options.accounts < 2:
         parser.error("--rounds must be at least 1, and --accounts at least 2")
+    until_ms = CREATED_MS + HOUR_MS + (WARM_UP_ROUNDS + options.rounds) * options.block_ms
+    if options.block_ms < 1 or until_ms > CREATED_MS + PENDING_MS_MAX:
+        parser.error("--block-ms must be at least 1, and all rounds must fit into 29 days")
     with tempfile.TemporaryDirectory(prefix="tallystick-controls-") as folder, ExitStack() as stack:
         benches = {}
-        for name, (level, rows, _) in CASES.items():
-            benches[name] = BenchLedger(Path(folder, name), level, options.accounts, rows)
+        for name, (level, _, rows, prefill) in CASES.items():
+            benches[name] = BenchLedger(Path(folder, name), level, options.accounts, rows, prefill)
             stack.enter_context(closing(benches[name].store))
-        benches[OPEN].authorize(options.authorizations, CREATED_MS + 500)
+        benches[OPEN].authorize(options.authorizations, CREATED_MS + 500, until_ms)
         if benches[OPEN].open_count() != options.authorizations:
             parser.error("an account can have at most 1,000 authorizations; add --accounts")
-        report(*measure(benches, options.rounds))
-        expire(benches[OPEN], options.authorizations)
+        report(*measure(benches, options.rounds, options.block_ms))
+        expire(benches[OPEN], options.authorizations, until_ms + HOUR_MS)
         print(describe_growth(state_growth(Path(folder, "growth"))))
     return 0

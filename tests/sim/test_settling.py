@@ -47,7 +47,7 @@ def test_every_case_happens_and_every_invariant_holds(
     ("module", "name", "planted", "message"),
     [
         (clearance, "STOPS_DEBITS", 0, "a frozen account paid"),
-        (profile.Profile, "total", lambda *_: lambda _: 0, "a payment was accepted beyond a limit"),
+        (profile.Profile, "observe", lambda *_: 0, "a payment was accepted beyond a limit"),
     ],
     ids=["a freeze is ignored", "a total is ignored"],
 )

@@ -7,24 +7,17 @@ if the service did not answer.
 from functools import partial
 from typing import Final
 
-from tallystick.contracts.aml.measures.definition import (
-    NO_HOLD,
-    Attempt,
-    Inputs,
-    Measure,
-    Observer,
-)
+from tallystick.contracts.aml.measures.definition import NO_HOLD, Attempt, Inputs, Measure
 from tallystick.network.proofs.aml_findings import Unit
 from tallystick.network.proofs.governance_records import SCORE_MAX
 from tallystick.network.wire.transactions.controls import LimitRow
 
 
-def _attested(field: str, inputs: Inputs, _: LimitRow, for_network: bool) -> Observer:
-    def value(attempt: Attempt) -> int | None:
-        found: int | None = getattr(inputs.assessment(attempt.digest, for_network), field)
-        return None if found is None else min(int(found), SCORE_MAX)
-
-    return value
+def _attested(
+    field: str, inputs: Inputs, _row: LimitRow, for_network: bool, attempt: Attempt
+) -> int | None:
+    found: int | None = getattr(inputs.assessment(attempt.digest, for_network), field)
+    return None if found is None else min(int(found), SCORE_MAX)
 
 
 FRAUD_SCORE: Final = Measure(
@@ -32,7 +25,7 @@ FRAUD_SCORE: Final = Measure(
     name="fraud_score",
     noun="fraud score",
     unit=Unit.BASIS_POINTS,
-    observer=partial(_attested, "score"),
+    observe=partial(_attested, "score"),
     threshold_max=SCORE_MAX,
     trips_at_threshold=True,
     attested=True,
@@ -42,7 +35,7 @@ SCREENING: Final = Measure(
     name="screening",
     noun="sanctions screening hit",
     unit=Unit.COUNT,
-    observer=partial(_attested, "screening_hit"),
+    observe=partial(_attested, "screening_hit"),
     actions=NO_HOLD,  # a payer could cancel a hold and keep the money
     threshold_max=0,
     attested=True,
@@ -53,7 +46,7 @@ MONITORING: Final = Measure(
     name="monitoring",
     noun="monitoring rule match",
     unit=Unit.COUNT,
-    observer=partial(_attested, "monitoring_hold"),
+    observe=partial(_attested, "monitoring_hold"),
     threshold_max=0,
     attested=True,
 )

@@ -6,17 +6,14 @@ payment between two accounts of one customer does not change the customer's bala
 
 from typing import Final
 
-from tallystick.contracts.aml.measures.definition import NO_HOLD, Attempt, Inputs, Measure, Observer
+from tallystick.contracts.aml.measures.definition import NO_HOLD, Attempt, Inputs, Measure
 from tallystick.network.proofs.aml_findings import Unit
 from tallystick.network.wire.transactions.controls import LimitRow
 
 
-def _balance(inputs: Inputs, row: LimitRow, _: bool) -> Observer:
-    def after(attempt: Attempt) -> int:
-        held_minor, is_internal = inputs.holdings(row, attempt)
-        return held_minor if is_internal else held_minor + attempt.amount_minor
-
-    return after
+def _balance(inputs: Inputs, row: LimitRow, _for_network: bool, attempt: Attempt) -> int:
+    held_minor, is_internal = inputs.holdings(row, attempt)
+    return held_minor if is_internal else held_minor + attempt.amount_minor
 
 
 BALANCE: Final = Measure(

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Final, Protocol, TypeAlias
+from typing import Final, Protocol
 
 from msgspec import Struct
 
@@ -29,17 +29,8 @@ class Attempt(Struct, frozen=True, gc=False):
     digest: bytes
 
 
-Observer: TypeAlias = Callable[[Attempt], int | None]
-"""Returns the value that a row compares with its threshold, or None if an input is missing."""
-
-
 class Inputs(Protocol):
     """The ledger data about one account and asset that a measure can observe."""
-
-    def total(self, row: LimitRow, flow: int, of_payments: bool) -> Observer:
-        """Return an observer of the flow's total in the row's period, including the payment: in
-        minor units, or as the number of payments.
-        """
 
     def holdings(self, row: LimitRow, attempt: Attempt) -> tuple[int, bool]:
         """Return the available and reserved funds of the row's account or customer, and whether
@@ -61,8 +52,12 @@ class Measure:
     noun: str
     """The name in sentences, such as "amount sent"."""
     unit: Unit
-    observer: Callable[[Inputs, LimitRow, bool], Observer]
-    """Builds a row's observer. The third argument is whether the row is the network's."""
+    observe: Callable[[Inputs, LimitRow, bool, Attempt], int | None]
+    """Returns the value that a row compares with its threshold, or None if an input is missing.
+
+    The third argument is whether the row is the network's. A row with a rolling period observes
+    the total of `flow` instead.
+    """
     incoming: bool = False
     """Whether the row belongs to the payee."""
     flow: Flow | None = None

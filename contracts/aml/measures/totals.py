@@ -1,29 +1,26 @@
 """Measures of the amount and number of payments that were sent or received in a period."""
 
-from functools import partial
 from typing import Final
 
 from tallystick.contracts.aml.measures.definition import (
     ANY_ACTION,
     NO_HOLD,
     ROLLING,
+    Attempt,
     Inputs,
     Measure,
-    Observer,
 )
 from tallystick.network.proofs.aml_findings import Unit
 from tallystick.network.proofs.control_records import Flow
 from tallystick.network.wire.transactions.controls import LimitRow, Period
 
 
-def _amount(flow: Flow, inputs: Inputs, row: LimitRow, _: bool) -> Observer:
-    if row.period == Period.PAYMENT:
-        return lambda attempt: attempt.amount_minor
-    return inputs.total(row, flow, False)
+def _amount(_inputs: Inputs, _row: LimitRow, _for_network: bool, attempt: Attempt) -> int:
+    return attempt.amount_minor
 
 
-def _count(flow: Flow, inputs: Inputs, row: LimitRow, _: bool) -> Observer:
-    return inputs.total(row, flow, True)
+def _count(_inputs: Inputs, _row: LimitRow, _for_network: bool, attempt: Attempt) -> int:
+    return attempt.legs
 
 
 def _total(number: int, flow: Flow, unit: Unit) -> Measure:
@@ -34,7 +31,7 @@ def _total(number: int, flow: Flow, unit: Unit) -> Measure:
         name=f"{verb}_{'count' if counts else 'amount'}",
         noun=f"{'number of payments' if counts else 'amount'} {verb}",
         unit=unit,
-        observer=partial(_count if counts else _amount, flow),
+        observe=_count if counts else _amount,
         incoming=incoming,
         flow=flow,
         periods=ROLLING if counts else (Period.PAYMENT, *ROLLING),

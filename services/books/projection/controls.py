@@ -200,7 +200,7 @@ class _ControlWriter:
 
     def _state(self, bank: int, subject: bytes) -> ControlState:
         """Return the restrictions in force on an account or customer, in the ledger's order."""
-        table, state = self._controls.restrictions, ControlState(None)
+        table, state = self._controls.restrictions, ControlState()
         columns = table.c
         rows = self._connection.execute(
             select(table)

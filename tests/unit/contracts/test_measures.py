@@ -9,6 +9,7 @@ from tallystick.contracts.aml.measures import MEASURES, Source, row_rule
 from tallystick.contracts.aml.profile import MISSING
 from tallystick.contracts.aml.rule_outcome import ALLOW, HOLD, REJECT, REPORT
 from tallystick.contracts.protocol_levels import LEVELS, NEWEST
+from tallystick.network.proofs.control_records import Ring
 from tallystick.network.wire.transactions import Subject, Transaction
 from tallystick.network.wire.transactions.controls import Period
 from tests.ledger_actions import row
@@ -147,12 +148,17 @@ def test_a_threshold_changed_in_mid_window_keeps_the_total() -> None:
     )
 
 
+def rings_of(s: Scenario, name: bytes) -> list[Ring]:
+    counters = [each for _, flows in s.controls(name).counters for each in flows if each]
+    return [ring for each in counters for ring in each.rings if ring]
+
+
 def test_a_new_period_starts_empty_and_says_since_when() -> None:
     s = Scenario(4)
     s.expect(s.transfer(s.alice, s.bob, 80))
     since_ms = s.now_ms
     s.expect(s.limits(s.compliance, row("sent_amount", 100, Period.MONTH)), s.transfer(s.alice, s.bob, 100))  # fmt: skip
-    assert [each.since_ms for each in s.controls(s.alice).counters] == [since_ms]
+    assert [ring.since_ms for ring in rings_of(s, s.alice)] == [since_ms]
 
 
 def test_a_total_keeps_counting_while_its_row_is_away() -> None:
@@ -177,5 +183,5 @@ def test_an_accounts_record_stops_growing() -> None:
     for _ in range(40):
         s.skip_to(s.now_ms + DAY_MS)
         s.expect(s.transfer(s.alice, s.bob, 1))
-        sizes.append(sum(len(each.buckets) for each in s.controls(s.alice).counters))
-    assert sizes[31:] == [1 + 2 + 32] * 9
+        sizes.append(sum(len(ring.indexes) for ring in rings_of(s, s.alice)))
+    assert sizes[31:] == [0 + 1 + 31] * 9  # the last payment is not in the rings yet

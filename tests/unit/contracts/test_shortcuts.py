@@ -4,7 +4,7 @@ from random import Random
 
 import pytest
 
-from tallystick.contracts.aml.profile import Profile
+from tallystick.contracts.aml.controls import Controls
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Instruction, Issue, Leg, Transfer
 from tallystick.network.wire.transactions.controls import LimitRow, RestrictionFlag
@@ -45,6 +45,6 @@ def play() -> tuple[bytes, set[int]]:
 def test_the_shortcuts_change_no_result(monkeypatch: pytest.MonkeyPatch) -> None:
     link, reasons = play()
     assert reasons >= {0, RejectReason.DECLINED.number, RejectReason.INSUFFICIENT_FUNDS.number}
-    monkeypatch.setattr(Profile, "is_active", property(lambda _: True, lambda *_: None))
-    monkeypatch.setattr("tallystick.contracts.aml.controls.all_pass", lambda *_: False)
+    monkeypatch.setattr(Controls, "_unchecked", lambda *_: None)
+    monkeypatch.setattr(Controls, "count_if_clear", lambda *_: None)
     assert play() == (link, reasons)

@@ -14,6 +14,7 @@ from tallystick.contracts.aml.rolling_window import hour_of
 from tallystick.contracts.protocol_levels import LEVELS, level_digest
 from tallystick.contracts.state import level_of
 from tallystick.network.proofs.aml_findings import SHOWN_FINDINGS, Finding2
+from tallystick.network.proofs.control_records import CONTROLS_RECORD, CUSTOMER
 from tallystick.network.proofs.governance_records import (
     APPOINTMENT,
     ROLE,
@@ -164,6 +165,7 @@ class Scenario(Actions):
         self.outcomes = list(zip(about, map(OUTCOME.decode, result.outcomes), strict=True))
         self.ended |= {each.digest: each for _, each in self.outcomes[len(transactions) :]}
         self._check_postings(before)
+        self._check_customers()
         if not any(isinstance(each, RaiseLevel) for each in transactions):
             self._check_receipts()
         return [label(outcome) for _, outcome in self.outcomes[: len(transactions)]]
@@ -180,6 +182,16 @@ class Scenario(Actions):
         cursor: bytes | None = b""
         while cursor != (cursor := self.record(b"due")):
             self.run()
+
+    def _check_customers(self) -> None:
+        """Check each customer's running totals against its accounts."""
+        for key, value in self.play.ledger.records.items():
+            if key.startswith(CUSTOMER):
+                customer, funds = CONTROLS_RECORD.decode(value), Counter[str]()
+                for name in customer.members:
+                    funds.update(dict(self.play.ledger.accounts[name].balances))
+                    funds.update(dict(self.controls(name).reserved))
+                assert customer.holdings == tuple(sorted((+funds).items()))
 
     def _check_postings(self, before: dict[bytes, Account]) -> None:
         posted: defaultdict[bytes, list[Posting]] = defaultdict(list)

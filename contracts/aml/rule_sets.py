@@ -1,0 +1,128 @@
+"""Limit rows, prepared once so that every account that they apply to can share them.
+
+The cache is keyed by the bytes of the policy records and holds immutable values. It therefore
+needs no invalidation, and a block that is abandoned cannot affect another.
+"""
+
+from functools import lru_cache
+from typing import Final, NamedTuple, TypeAlias
+
+from msgspec import Struct
+
+from tallystick.contracts.aml.counters import SPANS, column_of
+from tallystick.contracts.aml.measures import MEASURES, Source, rule_number
+from tallystick.contracts.aml.measures.definition import Measure
+from tallystick.contracts.aml.rule_outcome import HOLD
+from tallystick.network.proofs.aml_findings import Unit
+from tallystick.network.proofs.control_records import (
+    NO_POLICY,
+    POLICY_RECORD,
+    Flow,
+    StoredLimitSet,
+)
+from tallystick.network.wire.transactions.controls import LimitRow
+
+POLICIES_CACHED: Final = 512
+"""The number of decoded pairs of network and bank policy that are kept between blocks."""
+
+ACCOUNT: Final = 0
+CUSTOMER: Final = -1
+"""Positions in `Profile.scopes`. An unlinked account has one scope, and so is its own customer."""
+
+Rings: TypeAlias = tuple[tuple[int, int, int], ...]
+"""The rings that rows read, as (scope, flow, `Counter.ring_bits`)."""
+
+
+class Rule(Struct, frozen=True):
+    """A limit row, with everything about it that does not depend on the account."""
+
+    row: LimitRow
+    measure: Measure
+    source: Source
+    number: int
+    height: int
+    """The height at which the row was set, which is its version in findings."""
+    unit: int
+    allowed_max: int
+    """The highest observed value that does not trigger the row's action."""
+    scope: int
+    window_s: int = 0
+    """The length of the rolling period, or 0 if there is none and the next fields do not apply."""
+    flow: int = 0
+    column: int = 0
+    counts_payments: bool = False
+    counts_held: bool = False
+    """Whether held payments count, so that releases cannot exceed a cap. They do not count for a
+    row that holds, or one large payment would send every small one to review.
+    """
+
+
+class RuleSet(Struct, frozen=True):
+    """All rules that apply to an account in one asset."""
+
+    rules: tuple[Rule, ...] = ()
+    outgoing: tuple[Rule, ...] = ()
+    incoming: tuple[Rule, ...] = ()
+    rings: Rings = ()
+
+    def extended(self, source: Source, stored: StoredLimitSet | None) -> "RuleSet":
+        """Return this set followed by the rows of `stored`."""
+        if stored is None:
+            return self
+        rules = (*self.rules, *[_rule(source, row, stored.height) for row in stored.rows])
+        outgoing = tuple([rule for rule in rules if not rule.measure.incoming])
+        incoming = tuple([rule for rule in rules if rule.measure.incoming])
+        return RuleSet(rules, outgoing, incoming, _rings_of(rules))
+
+
+NO_RULES: Final = RuleSet()
+
+
+class Policy(NamedTuple):
+    """The network's and one bank's rules for one asset."""
+
+    tiers: tuple[RuleSet, ...]
+    customer_rings: Rings
+    """The rings that any tier reads per customer. Every linked account feeds them, or a second
+    account in another tier would go uncounted.
+    """
+
+
+@lru_cache(maxsize=POLICIES_CACHED)
+def policy_of(network: bytes | None, bank: bytes | None) -> Policy:
+    """Combine the network's and a bank's policy records for an asset. None is a missing record."""
+    ours, theirs = (
+        NO_POLICY if each is None else POLICY_RECORD.decode_own(each) for each in (network, bank)
+    )
+    tiers = tuple(
+        NO_RULES.extended(Source.NETWORK, first).extended(Source.BANK, second)
+        for first, second in zip(ours.tiers, theirs.tiers, strict=True)
+    )
+    shared = tuple(rule for tier in tiers for rule in tier.rules if rule.scope == CUSTOMER)
+    return Policy(tiers, _rings_of(shared))
+
+
+def _rule(source: Source, row: LimitRow, height: int) -> Rule:
+    measure, scope = MEASURES[row.measure], CUSTOMER if row.per_customer else ACCOUNT
+    number, allowed_max = rule_number(source, row), row.threshold - measure.trips_at_threshold
+    fields = row, measure, source, number, height, int(measure.unit), allowed_max, scope
+    if not row.period or measure.flow is None:
+        return Rule(*fields)
+    counts_payments = measure.unit is Unit.COUNT
+    return Rule(
+        *fields,
+        window_s=SPANS[row.period].seconds,
+        flow=int(measure.flow),
+        column=column_of(row.period, counts_payments),
+        counts_payments=counts_payments,
+        counts_held=measure.flow is Flow.SENT and row.action != HOLD,
+    )
+
+
+def _rings_of(rules: tuple[Rule, ...]) -> Rings:
+    bits: dict[tuple[int, int], int] = {}
+    for rule in rules:
+        if rule.window_s:
+            key = rule.scope, rule.flow
+            bits[key] = bits.get(key, 0) | 1 << SPANS[rule.row.period].ring
+    return tuple([(scope, flow, each) for (scope, flow), each in bits.items()])
