@@ -23,6 +23,7 @@ from tallystick.wallet import cli
 from tallystick.wallet.blocking import BlockingWallet
 from tallystick.wallet.cli import protocol_upgrade
 from tallystick.wallet.errors import Denied, NotSent
+from tallystick.wallet.history.limit_replay import ask_books
 
 GUIDE = Path(__file__).resolve().parents[2] / "docs/guides/aml-controls.md"
 REVIEWED = {"asset": "USD", "tier": 1, "one_payment": "1.00", "people_decide": "50000.00"}
@@ -168,6 +169,33 @@ def test_four_eyes_and_confidential_controls(net: RunningNetwork) -> None:
         assert bank.record(f"bank-role/{bank.balance().participant}/outgoing-limit-author").value
         with pytest.raises(Denied):
             bank.record("incoming-findings")
+
+
+@pytest.mark.slow
+def test_the_books_collect_findings_and_replay_a_basic_limit(net: RunningNetwork) -> None:
+    net.raise_to_latest_level()
+    shop = net.account("bank-b")
+    rule = {"asset": "USD", "tier": 3, "measure": "amount received", "per": "payment"}
+    with net.blocking_wallet("bank-b") as bank, customer(net) as payer:
+        assert bank.change({"bank_rule": [rule | {"threshold": "1.00", "action": "report"}]})
+        assert all(payer.pay(shop, f"{whole}.00", "USD") for whole in range(2, 20))
+    net.start_books()
+    assert asyncio.run(_incoming_amounts(net, "bank-b", 18)) == list(range(19_00, 1_00, -1_00))
+    assert asyncio.run(_incoming_amounts(net, "bank-a", 0)) == []
+    with net.blocking_wallet("central-bank") as governor, net.blocking_wallet("bank-a") as bank:
+        plan = governor.plan_change({"limit": [{"asset": "USD", "tier": 1, "one_payment": "17"}]})
+        (total,) = bank.replay_change(plan).totals
+        assert (total.after, total.payments, total.amount_minor) == ("REJECT", 2, "3700")
+
+
+async def _incoming_amounts(net: RunningNetwork, bank: str, count: int) -> list[int]:
+    """Return the amounts of a bank's findings, once the books service lists `count` of them."""
+    async with net.wallet(bank) as wallet, asyncio.timeout(60):
+        while True:
+            page = await ask_books(wallet.books._endpoints, "GET", "/v1/incoming-findings", dict)
+            if len(page["findings"]) >= count:
+                return [int(each["amount_minor"]) for each in page["findings"]]
+            await asyncio.sleep(0.25)
 
 
 @pytest.mark.slow

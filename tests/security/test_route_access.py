@@ -317,6 +317,7 @@ PAGES = {
         "GET /rules/limits",
         "GET /compliance/restrictions",
         "GET /compliance/incoming",
+        "GET /compliance/reports",
         "GET /compliance/send",
     ),
     "GET /accounts/{account}/controls": allow(OWN_BANK | SUPERVISORS),

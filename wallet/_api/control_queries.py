@@ -62,7 +62,7 @@ class ControlQueriesMixin(GovernanceMixin):
         return PlannedChange(change, tuple(sentences))
 
     async def replay_change(self, planned: PlannedChange, *, days: int = 30) -> LimitReplay:
-        """Report which past payments a change of limit rows would have treated differently.
+        """Report which past payments a change of limits would have treated differently.
 
         The books service computes the result, which is not verified. It covers only the accounts
         that the token may read.
@@ -75,14 +75,14 @@ class ControlQueriesMixin(GovernanceMixin):
             The totals by result, and the first of the affected payments.
 
         Raises:
-            NotSent: The change has no limit rows.
+            NotSent: The change has no limit rows, basic limits or tiers.
             BadFile: `network.json` lists no books service.
             Denied: The token is invalid or may not read this data.
             Unreachable: The books service did not respond.
         """
         self._check_open()
         change = planned.transaction
-        if not (isinstance(change, ChangePolicy) and change.limit_sets):
-            detail = "the change has no rules; `tallystick rules replay` tests [[limit]] tables"
-            raise NotSent(RejectReason.BAD_FIELD, detail)
+        has_rows = isinstance(change, ChangePolicy) and change.limit_sets
+        if not (has_rows or change.limits or change.tiers):
+            raise NotSent(RejectReason.BAD_FIELD, "the change has no rules, limits or tiers")
         return await self.books.replay(change, days)

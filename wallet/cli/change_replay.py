@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
 
+from tallystick.wallet.core.change_description import FRAUD_SCORE
 from tallystick.wallet.core.replay_report import payment_count, replay_fields, result_lines
 from tallystick.wallet.errors import WalletError
 
@@ -24,8 +25,8 @@ async def replay_document(wallet: "Wallet", planned: "PlannedChange", days: int)
     except WalletError as error:
         return {"replay": None, "replay_error": error.message}
 
-    omits_limits = bool(planned.transaction.limits or planned.transaction.tiers)
-    fields = {"days": days, "omits_limits": omits_limits} | replay_fields(found, wallet.terms)
+    omits_r28 = any(each.rule == FRAUD_SCORE for each in planned.transaction.limits)
+    fields = {"days": days, "omits_r28": omits_r28} | replay_fields(found, wallet.terms)
     return {"replay": fields}
 
 
@@ -40,5 +41,5 @@ def replay_lines(document: dict[str, Any]) -> Iterator[str]:
     yield from result_lines(replay)
     if not replay["payments"]:
         yield "  a bank's token reads only its own accounts; a supervisor's token reads all"
-    if replay["omits_limits"]:
-        yield "  not replayed: tier changes, and [[limit]] tables (use `tallystick rules replay`)"
+    if replay["omits_r28"]:
+        yield "  not replayed: the fraud score rule of protocol level 3 (R28)"

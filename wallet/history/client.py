@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 
 from tallystick.common.bounded_cache import BoundedCache
 from tallystick.network.proofs.statement_file import ProvenStatement
-from tallystick.network.wire.transactions import ChangePolicy
+from tallystick.network.wire.transactions import Change, ChangePolicy
 from tallystick.wallet.core.payment_request import PaymentRequest
 from tallystick.wallet.errors import Denied, NotFound, Unreachable
 from tallystick.wallet.history.books_http import BooksQueries
@@ -210,7 +210,7 @@ class BooksClient:
         """
         return await self._asking.changes(filters, limit)
 
-    async def replay(self, change: ChangePolicy, days: int) -> LimitReplay:
+    async def replay(self, change: Change | ChangePolicy, days: int) -> LimitReplay:
         """Replay a change of limit rows on past payments. See `Wallet.replay_change`."""
         return await replay(self._endpoints, change, days)
 

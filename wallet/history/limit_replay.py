@@ -5,7 +5,7 @@ from typing import Annotated, Final, TypeVar
 import msgspec
 from msgspec import Meta, Struct
 
-from tallystick.network.wire.transactions import AssetCode, ChangePolicy
+from tallystick.network.wire.transactions import AssetCode, Change, ChangePolicy
 from tallystick.network.wire.transactions.codec import encode
 from tallystick.wallet.errors import BadFile, Unreachable, WalletError
 from tallystick.wallet.history.books_http import ANSWER_S, NO_BOOKS, NO_BOOKS_HINT
@@ -73,7 +73,7 @@ class LimitReplay(Struct, frozen=True):
     differences: tuple[ReplayDifference, ...]
 
 
-async def replay(endpoints: Endpoints, change: ChangePolicy, days: int) -> LimitReplay:
+async def replay(endpoints: Endpoints, change: Change | ChangePolicy, days: int) -> LimitReplay:
     """Return the replay of a change on the payments of the last `days` days."""
     body = msgspec.json.encode({"change": encode(change).hex(), "days": days})
     return await ask_books(endpoints, "POST", "/v1/limits/replay", LimitReplay, body, REPLAY_S)

@@ -153,7 +153,7 @@ class LimitReplayRequest(Model):
     """A proposed change of limit rows."""
 
     change: Annotated[str, StringConstraints(max_length=2 * TRANSACTION_BYTES_MAX)]
-    """An encoded `ChangePolicy` in hex. It need not be signed."""
+    """An encoded `Change` or `ChangePolicy` in hex. It need not be signed."""
     days: int = 30
 
 

@@ -4,12 +4,13 @@ from collections.abc import Callable, Mapping
 from typing import Any, Final, TypeVar
 
 from aiohttp import web
+from msgspec.structs import asdict
 
 from tallystick.contracts.aml.measures import MEASURES
 from tallystick.network.proofs.aml_findings import DECISIONS
 from tallystick.network.wire.errors import Refused, present
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.network.wire.transactions import ChangePolicy
+from tallystick.network.wire.transactions import Change, ChangePolicy
 from tallystick.network.wire.transactions.codec import TRANSACTION
 from tallystick.network.wire.transactions.controls import LimitRow, Period
 from tallystick.server.auth.tokens import Scope
@@ -104,7 +105,7 @@ CONTROL_ROUTES: Final = (
         "POST",
         "/v1/limits/replay",
         _BANKS,
-        "Replay past payments under a proposed change of limit rows.",
+        "Replay past payments under a proposed change of limits or tiers.",
         schemas.LimitReplay,
         request=schemas.LimitReplayRequest,
         query=_HEIGHT,
@@ -248,8 +249,11 @@ def _change_from(text: str) -> ChangePolicy:
         change = TRANSACTION.decode(bytes.fromhex(text))
     except (ValueError, Refused):
         change = None
+    if isinstance(change, Change):
+        return ChangePolicy(**asdict(change), for_bank=False, limit_sets=())
     if not isinstance(change, ChangePolicy):
-        raise Refused(RejectReason.BAD_REQUEST, "change must be an encoded ChangePolicy, in hex.")
+        detail = "change must be an encoded Change or ChangePolicy, in hex."
+        raise Refused(RejectReason.BAD_REQUEST, detail)
     return change
 
 

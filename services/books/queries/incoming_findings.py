@@ -18,8 +18,7 @@ from tallystick.services.books.queries.index_ranges import settled
 from tallystick.services.books.queries.name_lookup import assets_by_code, require_readable_account
 from tallystick.services.books.queries.versions import ControlQuery, of_visible_banks, versions_page
 from tallystick.services.books.read_snapshot import ReadSnapshot
-from tallystick.services.books.sync.alerts import BooksAlertKind, open_alerts_of_kind
-from tallystick.services.books.tables import INCOMING, id_ends
+from tallystick.services.books.tables import ALARMS, INCOMING, id_ends
 from tallystick.services.books.view_models import AsOf, Asset
 from tallystick.services.books.visibility import ControlDetail, Viewer
 
@@ -90,7 +89,8 @@ def incoming_findings(
         for row in rows
     )
     through = min(complete_through(look.connection, look.shard), look.as_of.height)
-    has_gap = GAP_ALERT in open_alerts_of_kind(look.connection, BooksAlertKind.HISTORY_GONE)
+    alert = select(ALARMS.c.number).where(ALARMS.c.about == GAP_ALERT, ALARMS.c.ended_ms.is_(None))
+    has_gap = look.connection.scalar(alert.limit(1)) is not None
     return IncomingPage(lines, cursor, look.as_of, through, has_gap)
 
 

@@ -11,7 +11,7 @@ from tallystick.contracts.aml.explanations import (
     explain_control,
     quantity_text,
 )
-from tallystick.contracts.aml.measures import MEASURES, row_rule
+from tallystick.contracts.aml.measures import MEASURES, RESTRICTION_RULE, row_rule
 from tallystick.network.proofs.aml_findings import DECISIONS, Finding2, Unit
 from tallystick.network.wire.transactions.controls import LimitRow, RestrictionFlag
 from tallystick.services.books.queries.rejection_advice import money
@@ -21,13 +21,17 @@ from tallystick.services.books.view_models import Asset
 def finding_document(finding: Finding2) -> dict[str, Any]:
     """Serialize a finding for the API and the Kafka relay. Its numbers are in `unit`."""
     rule = row_rule(finding.rule)
-    return {
-        "rule": f"R{finding.rule}",
+    basic = {
+        "rule": f"R{finding.rule:02}",
         "version": finding.version,
         "decision": DECISIONS[finding.outcome],
         "observed_minor": str(finding.observed),
         "threshold_minor": str(finding.threshold),
         "headroom_minor": str(finding.headroom),
+    }
+    if rule is None and finding.rule != RESTRICTION_RULE:
+        return basic
+    return basic | {
         "measure": "restriction" if rule is None else rule.measure.name,
         "unit": (Unit.COUNT if rule is None else rule.measure.unit).name.lower(),
         "source": None if rule is None else rule.source.name.lower(),

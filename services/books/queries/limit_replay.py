@@ -7,17 +7,19 @@ replay applies rows only to its own accounts, and reads only the payments that t
 
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import groupby
 from typing import Any, Final, NamedTuple
 
 from sqlalchemy import or_, select
 
+from tallystick.contracts.aml.active_limits import rules_of
 from tallystick.contracts.aml.controls import Credit
 from tallystick.contracts.aml.measures import MEASURES, row_fault, row_rule
 from tallystick.contracts.aml.profile import MISSING
 from tallystick.contracts.aml.rule_outcome import HOLD
-from tallystick.contracts.aml.what_if import PastPayment, RowResult, RowSimulation
+from tallystick.contracts.aml.what_if import BY_RULE, PastPayment, RowResult, RowSimulation
+from tallystick.network.proofs.governance_records import latest, limits_after
 from tallystick.network.proofs.receipts import INTERIM, Cause, Status
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.errors import Refused
@@ -33,7 +35,12 @@ from tallystick.services.books.projection.decoded_transactions import (
     TRANSFER,
 )
 from tallystick.services.books.projection.writer_cache import LOOKUP_BATCH
-from tallystick.services.books.queries.active_limits import last_position
+from tallystick.services.books.queries.active_limits import (
+    asset_codes,
+    current_limits,
+    last_position,
+)
+from tallystick.services.books.queries.basic_limit_replay import BasicLimitSimulation
 from tallystick.services.books.queries.filter_sql import visibility_conditions
 from tallystick.services.books.queries.holds import legs_at
 from tallystick.services.books.queries.index_ranges import payment_range, settled
@@ -110,7 +117,7 @@ class Replay:
 def replay_change(
     look: ReadSnapshot, viewer: Viewer, change: ChangePolicy, days: int = 30, first: int = 0
 ) -> Replay:
-    """Replay the last `days` days with the limit sets of `change`, which need not be signed.
+    """Replay the last `days` days under `change`, which need not be signed.
 
     If `first` is not 0, the replay begins with that block instead.
 
@@ -119,21 +126,19 @@ def replay_change(
             period, row or asset.
     """
     bank = _check(look, viewer, change, days)
-    added = {each.code for each in change.assets}
-    numbers = {
-        asset_number(look, each.asset) for each in change.limit_sets if each.asset not in added
-    }
+    named = {each.asset for each in change.limit_sets} | {each.asset for each in change.limits}
+    named = named.union(asset_codes(look) if change.tiers else ())
+    numbers = {asset_number(look, code) for code in named - {each.code for each in change.assets}}
     codes = assets(look, numbers)
     first = first or height_at(look, look.as_of.time_ms - days * 86_400_000) + 1
-    rows, begin = _past_rows(look, viewer, numbers, first)
+    reasons = (*_STOPPED, *BY_RULE) if change.limits or change.tiers else _STOPPED
+    rows, begin = _past_rows(look, viewer, numbers, first, reasons)
     current = list(current_sets(look, viewer, [each.code for each in codes.values()]))
     proposed = [*current, *((bank, each) for each in change.limit_sets)]
     is_attested = any(MEASURES[row.measure].attested for _, each in proposed for row in each.rows)
     assessments = PastAssessments(look, rows if is_attested else ())
     ledger = _PastLedger(look, viewer, rows, codes, bank)
-    before, after = (
-        RowSimulation(each, ledger.accounts, ledger.customers) for each in (current, proposed)
-    )
+    before, after = _simulations(look, ledger, change, current, proposed)
     counts, sums = Counter[tuple[int, int, int]](), Counter[tuple[int, int, int]]()
     listed, replayed = list[Any](), 0
     stopped, passed, skipped = Counter[int](), Counter[int](), Counter[str]()
@@ -159,6 +164,31 @@ def replay_change(
         differences=tuple(_differences(look, viewer, listed)),
         stopped=stopped,
         passed=passed,
+    )
+
+
+def _simulations(
+    look: ReadSnapshot,
+    ledger: "_PastLedger",
+    change: ChangePolicy,
+    current: Sequence[tuple[int | None, LimitSet]],
+    proposed: Sequence[tuple[int | None, LimitSet]],
+) -> Sequence[RowSimulation | BasicLimitSimulation]:
+    """Return the simulations without and with a change. Scheduled limits apply immediately."""
+    tiers: dict[bytes, int] = {each.holder: each.tier for each in change.tiers}
+    moved = {
+        name: replace(each, tier=tiers.get(name, each.tier))
+        for name, each in ledger.accounts.items()
+    }
+    before = RowSimulation(current, ledger.accounts, ledger.customers)
+    after = RowSimulation(proposed, moved, ledger.customers)
+    if not (change.limits or change.tiers):
+        return before, after
+    limits = current_limits(look)
+    changed = latest(limits_after(limits, change, look.as_of.height)).values()
+    return (
+        BasicLimitSimulation(rules_of(limits), before),
+        BasicLimitSimulation(rules_of(changed), after),
     )
 
 
@@ -201,7 +231,7 @@ def current_sets(
 
 
 def _past_rows(
-    look: ReadSnapshot, viewer: Viewer, numbers: set[int], first: int
+    look: ReadSnapshot, viewer: Viewer, numbers: set[int], first: int, reasons: Sequence[int]
 ) -> tuple[list[Any], int]:
     """Return the visible legs that reached the limit rows, oldest first, and their first block."""
     payments, end = look.tables.payments.c, last_position(look)
@@ -220,7 +250,7 @@ def _past_rows(
             payments.position.between(first_position_in(first), end),
             payments.kind.in_((ISSUE, TRANSFER, PAYMENT, INSTRUCTION)),
             payments.asset.in_(sorted(numbers)),
-            or_(settled(look), interim, payments.reason.in_(_STOPPED)),
+            or_(settled(look), interim, payments.reason.in_(sorted(reasons))),
             is_known(look.tables.payments),
             *visibility_conditions(look, viewer),
         )

@@ -1,4 +1,4 @@
-"""The pages that list limit rows, bank roles, restrictions and findings on incoming payments."""
+"""The pages that list limit rows, bank roles, restrictions and the findings of reports."""
 
 from collections.abc import Callable, Mapping
 from dataclasses import replace
@@ -12,6 +12,7 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.cursor import parse_place
 from tallystick.services.books.queries import limit_rows, restrictions
 from tallystick.services.books.queries.incoming_findings import incoming_findings
+from tallystick.services.books.queries.reported_payments import reported_payments
 from tallystick.services.books.queries.versions import ControlQuery
 from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.view_models import Page
@@ -45,6 +46,14 @@ async def restricted(visit: PageRequest) -> web.StreamResponse:
     page, bank = await visit.ask(find, wanted), "" if wanted.bank is None else wanted.bank
     views = {"": "In force", "history": "Changes and seizures"}
     return visit.page("restrictions.html", page.as_of, page=page, view=view, views=views, bank=bank)
+
+
+async def reported(visit: PageRequest) -> web.StreamResponse:
+    """Render the outgoing payments that a rule reported."""
+    wanted = _query(visit, ControlDetail.HIDDEN_ROWS)
+    page = await visit.ask(reported_payments, wanted)
+    bank = "" if wanted.bank is None else wanted.bank
+    return visit.page("reported_payments.html", page.as_of, page=page, bank=bank)
 
 
 async def incoming(visit: PageRequest) -> web.StreamResponse:

@@ -73,6 +73,7 @@ _AUTHENTICATED_PAGES: Final[tuple[tuple[str, PageHandler], ...]] = (
     ("/", home_page),
     ("/compliance", compliance.worklist),
     ("/compliance/restrictions", control_lists.restricted),
+    ("/compliance/reports", control_lists.reported),
     ("/compliance/incoming", control_lists.incoming),
     ("/compliance/send", control_lists.restricted),  # after the session expired during a POST
     ("/cases", cases.listed),

@@ -40,6 +40,8 @@ def reported() -> SettlementTown:
     rows = row("received_amount", 10_00, action=REPORT), row("received_amount", 900_00)
     limits = LimitSet("USD", 2, NO_ACCOUNT, rows, ZERO)
     town.seal(town.issues(alice, 4_000_00), *(made.policy(each, limits) for each in (BIRCH, CEDAR)))
+    threshold = LimitSet("USD", 2, NO_ACCOUNT, (row("sent_amount", 76_99, action=REPORT),), ZERO)
+    town.seal(made.policy(ALDER, threshold))
     town.seal(
         town.pays(alice, made.carol, 33_00),
         *(town.pays(alice, made.shop, 11_00 + at) for at in range(21)),
@@ -149,3 +151,14 @@ def test_only_the_payees_bank_and_the_supervisor_see_findings(stage):
         for query in ("", f"?bank={BIRCH}", f"?account={shop}"):
             reply = stage.get(f"/v1/incoming-findings{query}", token)
             assert reply.status == 403 or reply.document["findings"] == []
+
+
+def test_a_threshold_report_is_listed_for_the_payers_bank_and_the_supervisor(stage):
+    made, text = reported(), "amount sent in one payment is 77.00 USD"
+    tokens = stage.bank(made.alice), stage.supervisor, stage.bank(made.shop)
+    pages = [
+        Visitor(stage).signed_in(each).open("/compliance/reports").text
+        for each in (*tokens, stage.customer(made.alice))
+    ]
+    assert [text in each for each in pages] == [True, True, False, False]
+    assert "33.00" not in pages[0]

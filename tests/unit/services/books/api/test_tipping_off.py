@@ -16,7 +16,7 @@ from tallystick.services.books.cursor import Place
 from tallystick.services.books.visibility import Viewer
 from tallystick.services.relay.event_reader import EventFilter, events_after
 from tests.books.ledgers import ALDER, BIRCH, CENTRAL
-from tests.books.settlement import CUSTOMER, HIDDEN, REQUEST, settlement_town
+from tests.books.settlement import CUSTOMER, HIDDEN, REQUEST, SCREENED, settlement_town
 from tests.books.stage import BooksStage
 
 CONFIDENTIAL = ("77777", "screening", "restriction", '"restrict"', "link_customer", CUSTOMER.hex())
@@ -127,7 +127,7 @@ def test_documents_match_their_schemas(stage, made):
     schemas.Cases(**stage.get("/v1/waiting", token).document)
     control_schemas.Restrictions(**stage.get("/v1/restrictions/changes", token).document)
     control_schemas.LimitSets(**stage.get("/v1/limits/changes", token).document)
-    rows = (msgspec.structs.replace(HIDDEN, threshold=110_00),)
+    rows = (msgspec.structs.replace(HIDDEN, threshold=110_00), SCREENED)
     change = made.policy(ALDER, LimitSet("USD", 2, NO_ACCOUNT, rows, ZERO)).hex()
     replies = [
         stage.edge.call(

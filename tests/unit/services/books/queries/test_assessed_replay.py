@@ -1,14 +1,22 @@
-"""A replay applies score, screening and monitoring rows to the results that were recorded."""
+"""A replay covers attested rows as far as results were recorded, basic limits and tiers."""
 
 from tallystick.contracts.aml.rule_outcome import ALLOW, HOLD, REJECT, REPORT
 from tallystick.network.wire.digest import ZERO
-from tallystick.network.wire.transactions import NO_ACCOUNT, Attest, NewRole, Subject
+from tallystick.network.wire.transactions import (
+    NO_ACCOUNT,
+    Attest,
+    NewLimit,
+    NewRole,
+    NewTier,
+    Subject,
+)
 from tallystick.network.wire.transactions.codec import decode_canonical
 from tallystick.network.wire.transactions.controls import Assessment, LimitSet
+from tallystick.services.books.api.controls import _change_from, _difference
 from tallystick.services.books.queries.limit_replay import replay_change
 from tallystick.services.books.visibility import Viewer
 from tallystick.wallet.core.replay_report import result_lines
-from tests.books.ledgers import ALDER, CENTRAL, filled_books
+from tests.books.ledgers import ALDER, CAP_MINOR, CENTRAL, filled_books
 from tests.books.settlement import SettlementTown
 from tests.ledger_actions import row
 
@@ -62,6 +70,32 @@ async def test_attested_rows_are_replayed_as_far_as_results_were_recorded(databa
     assert (results, omitted["screening"]) == ({"hit": (ALLOW, REJECT)}, 3)
     results, omitted = await replayed(ALDER, row("monitoring", 0, action=HOLD))
     assert (results, omitted["monitoring"]) == ({"high": (ALLOW, HOLD)}, 5)
+
+
+async def test_basic_limits_and_tier_changes_are_replayed(database):
+    made = SettlementTown()
+    town, alice = made.town, made.alice
+    for level in range(2, 5):
+        town.raise_level(level)
+    town.seal(town.issues(alice, 90_000_00))
+    amounts = 100_00, 900_00, CAP_MINOR + 1, 50_00
+    made.seal("small large !over last", *(town.pays(alice, made.shop, each) for each in amounts))
+    books, names = await filled_books(database, town), {v: k for k, v in made.places.items()}
+
+    async def replayed(**lists):
+        change = _change_from(town.changes(**lists).hex())
+        found = await books.ask(replay_change, Viewer("", everything=True), change)
+        return {
+            names[each.payment.place]: (each.after.action, _difference(each)["finding"]["rule"])
+            for each in found.differences
+        }
+
+    def limit(rule: int, minor: int) -> dict[str, tuple[NewLimit]]:
+        return {"limits": (NewLimit(rule, "USD", 2, minor, 0, ZERO),)}
+
+    assert await replayed(**limit(1, 899_99)) == {"large": (REJECT, "R01")}
+    assert await replayed(**limit(4, 1_000_00)) == {"last": (REJECT, "R04")}
+    assert await replayed(tiers=(NewTier(alice.account, 3, ZERO),)) == {"over": (ALLOW, "R01")}
 
 
 def test_the_report_says_what_was_not_replayed():

@@ -43,7 +43,7 @@ from tallystick.services.fraud.features import PaymentHistory
 from tallystick.services.fraud.payment_source import BEFORE_ALL, payments_after
 from tallystick.services.relay.event_reader import EventFilter, events_after
 from tests.books.ledgers import ALDER, BIRCH, CEDAR, CENTRAL, Town
-from tests.books.settlement import CUSTOMER, SettlementTown, settlement_town
+from tests.books.settlement import CUSTOMER, SCREENED, SettlementTown, settlement_town
 
 SUPERVISOR = Viewer("supervisor", everything=True)
 OLDEST = PaymentQuery(newest_first=False, limit=200)
@@ -200,7 +200,8 @@ def test_a_seizure_is_found_by_its_senders_id_only(ask, made):
 
 def test_a_replay_lists_the_payments_that_a_change_affects(ask, made):
     def replayed(bank, row):
-        change = decode_canonical(made.policy(bank, LimitSet("USD", 2, NO_ACCOUNT, (row,), ZERO)))
+        rows = LimitSet("USD", 2, NO_ACCOUNT, (row, SCREENED), ZERO)
+        change = decode_canonical(made.policy(bank, rows))
         found = ask(replay_change, Viewer("bank", participant=bank), change).differences
         names = {place: name for name, place in made.places.items()}
         return [

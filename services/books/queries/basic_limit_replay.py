@@ -1,0 +1,36 @@
+"""Adds rules R01, R02 and R04 to a replay of limit rows, for changes of limits or tiers."""
+
+from tallystick.contracts.aml.active_limits import NO_LIMITS, ActiveRules
+from tallystick.contracts.aml.evaluation import apply_review_rule, evaluate
+from tallystick.contracts.aml.rolling_window import Window, hour_of
+from tallystick.contracts.aml.rule_outcome import HOLD, REJECT
+from tallystick.contracts.aml.rules.rolling_total import R04
+from tallystick.contracts.aml.what_if import PastPayment, RowResult, RowSimulation
+from tallystick.network.proofs.aml_findings import DAY_S, Finding2, Unit
+
+
+class BasicLimitSimulation:
+    """Applies the basic limits to each payment, and then the limit rows if it passes them."""
+
+    def __init__(self, rules: ActiveRules, rows: RowSimulation) -> None:
+        self._rules, self._rows = rules, rows
+        self._sent: dict[tuple[bytes, str], Window] = {}
+
+    def apply(self, payment: PastPayment) -> RowResult:
+        """Judge a payment, and count it unless it is held or rejected."""
+        if not payment.sent:
+            return self._rows.apply(payment)
+        payer, asset, hour = payment.sent[0].debtor, payment.sent[0].asset, hour_of(payment.time_ms)
+        limits = self._rules.get((asset, self._rows.accounts[payer].tier), NO_LIMITS)
+        window = self._sent.get((payer, asset)) or Window(hour, 0, 0)
+        amount_minor = sum(leg.amount_minor for leg in payment.sent)
+        findings, reason = evaluate(limits, amount_minor, window.sent_minor(hour))
+        if reason is None:
+            result = self._rows.apply(payment)
+            if result.action < HOLD:
+                self._sent[payer, asset] = window.with_payment(hour, amount_minor)
+            return result
+        is_held = payment.may_wait and apply_review_rule(limits, findings, amount_minor)[1]
+        action, cause = HOLD if is_held else REJECT, max(findings, key=lambda each: each.outcome)
+        seen = Unit.MINOR, DAY_S * (cause.rule == R04), cause.observed_minor, cause.threshold_minor
+        return RowResult(action, payer, Finding2(cause.rule, cause.version, action, *seen, 0))
