@@ -206,8 +206,9 @@ def tell(engine: Engine, seed: int) -> Told:
 def _told(seed: int, result: Result, faults: dict[str, int]) -> Told:
     broken = result.violation
     facts = (seed, result.events, result.virtual_ms, result.height, faults)
-    failure = (None, "") if broken is None else (broken.invariant, broken.sentence)
-    return Told(*facts, *failure, result.outcomes)
+    if broken is None:
+        return Told(*facts, outcomes=result.outcomes)
+    return Told(*facts, broken.invariant, broken.sentence, result.outcomes)
 
 
 def smallest(engine: Engine, seed: int, invariant: str) -> str:

@@ -164,7 +164,8 @@ class Queues:
     def _apply(self, sent: Transaction) -> None:
         if isinstance(sent, ManageQueue):
             self._reorder(sent)
-        elif isinstance(sent, Resolve) and self.queued.pop(sent.payment, None):
+        elif isinstance(sent, Resolve) and sent.payment in self.queued:
+            del self.queued[sent.payment]
             self.count("left by a Resolve")
         elif isinstance(sent, SetCalendar):
             kept = [day for day in self.days.get(sent.asset, ()) if day.open_ms <= self._time_ms]
