@@ -21,9 +21,8 @@ from tallystick.network.wire.genesis import chain_of, genesis_from_json, genesis
 from tallystick.server.auth.tokens import Scope
 
 RELEASED = Path(__file__).resolve().parents[3] / "shared" / "released"
-RELEASES = ("f95818e", "96f61fa")
-"""The commits of the released versions."""
-NODES = ("bank-a", "bank-b", "bank-c", "bank-d", OBSERVER)
+ARCHIVES = ("f95818e/pbft", "f95818e/raft", "96f61fa/pbft", "96f61fa/raft", "72ae21c/level-3")
+"""The stored networks, by the commit of their release. The last one has a single validator."""
 PORTS = 20
 READY_S = 180
 
@@ -33,6 +32,11 @@ class Released(LocalNetwork):
 
     def folder_of(self, name: str) -> Path:
         return super().folder_of("bank-b-501" if name == "bank-b" else name)
+
+    def nodes(self) -> list[str]:
+        """Return the names of the validators and the observer."""
+        names = ("bank-a", "bank-b", "bank-c", "bank-d", OBSERVER)
+        return [name for name in names if self.folder_of(name).is_dir()]
 
     def say(self, command: str) -> str:
         """Run a command in the network directory, assert that it succeeds, and return its
@@ -71,7 +75,7 @@ def renew_token(network: LocalNetwork, name: str, scopes: frozenset[Scope], bank
     (network.folder / "tokens" / f"{name}.jwt").write_text(made)
 
 
-@pytest.fixture(params=[f"{release}/{engine}" for release in RELEASES for engine in ("pbft", "raft")])  # fmt: skip
+@pytest.fixture(params=ARCHIVES)
 def network(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[tuple[Released, str]]:
     """The archived network with its validators and observer running, and a payment that must
     settle.
@@ -88,12 +92,13 @@ def network(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[tuple[Re
         renew_token(made, bank, frozenset({Scope.SUBMIT, Scope.READ_OWN}), banks[bank])
     renew_token(made, OBSERVER, frozenset({Scope.READ_ALL}), None)
     try:
-        names = (*NODES, BOOKS) if (tmp_path / BOOKS).is_dir() else NODES
+        names = made.nodes() + [BOOKS] * (tmp_path / BOOKS).is_dir()
         for name in names:
             made.start(name)
         for name in names:
             made.wait_ready(name, READY_S)
-        yield made, expected["payments"][0][0]["run"]
+        commands = (step["run"] for step in expected["payments"][0])
+        yield made, next(each for each in commands if each.startswith("pay "))
     finally:
         made.stop()
 
@@ -104,9 +109,10 @@ def test_what_a_release_has_stored_goes_on_at_the_newest_level(
     network: tuple[Released, str],
 ) -> None:
     running, payment = network
-    running.raise_level()
+    running.raise_to_latest_level()
     running.say(payment)
-    running.wait_same_state(NODES, READY_S)
-    assert {running.status(name)["level"] for name in NODES} == {NEWEST}
-    assert running.signal("bank-c", signal.SIGTERM, READY_S) == 0
-    running.say("ledger verify --config nodes/bank-c/node.toml --level execute")
+    running.wait_same_state(running.nodes(), READY_S)
+    assert {running.status(name)["level"] for name in running.nodes()} == {NEWEST}
+    unpruned = "bank-c" if "bank-c" in running.nodes() else "bank-a"
+    assert running.signal(unpruned, signal.SIGTERM, READY_S) == 0
+    running.say(f"ledger verify --config nodes/{unpruned}/node.toml --level execute")
