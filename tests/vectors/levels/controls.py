@@ -279,6 +279,10 @@ def restrictions(play: Play) -> None:
         s.restrict(s.authority, s.alice, BLOCK, order=2, amount_minor=9_990),
         (s.transfer(s.alice, s.bob, 2), "DECLINED"),
         s.transfer(s.alice, s.bob, 1),
+        s.restrict(s.authority, s.birch, NO_DEBITS, order=3),
+        (s.issue(s.bob, 1, "JPY"), "DECLINED"),
+        s.restrict(s.authority, s.birch, lift=NO_DEBITS, order=3),
+        (s.rekey(s.authority, by=s.central), "NOT_PERMITTED"),
     )
     s.skip_to(overdue.valid_until_ms + 1)
     s.expect(

@@ -42,7 +42,9 @@ def splits(play: Play) -> None:
         (s.sign(Redeem, s.central, asset="EUR", amount_minor=10**9), "INSUFFICIENT_FUNDS"),
         s.restrict(s.authority, s.central, NO_DEBITS, order=1),
         (s.sign(Redeem, s.central, asset="EUR", amount_minor=50), "DECLINED"),
-        s.restrict(s.authority, s.central, lift=NO_DEBITS, order=1),
+        s.restrict(s.authority, s.central, REVIEW, lift=NO_DEBITS, order=1),
+        (s.sign(Redeem, s.central, asset="EUR", amount_minor=50), "DECLINED"),
+        s.restrict(s.authority, s.central, lift=REVIEW, order=1),
         s.sign(Redeem, s.central, asset="EUR", amount_minor=50),
     )
 
