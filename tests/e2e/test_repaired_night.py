@@ -25,6 +25,7 @@ from tallystick.cli.ledger.ledger_source import keys_of
 from tallystick.node.config import load_config
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.pruning_boundary import first_of
+from tallystick.node.maintenance.prune.block_completion import LocalBlocks
 from tallystick.node.storage.store_factory import open_store
 
 BANK = "bank-a"
@@ -84,7 +85,10 @@ def damage(network: LocalNetwork, name: str) -> tuple[int, int]:
     store = open_store(settings.data, keys_of(settings))
     first = first_of(store)
     height = int.from_bytes((store.get(schema.FINAL) or b"")[:8], "big")
-    middle = (first + height) // 2
+    # The repair fetches only blocks that have transactions, because a snapshot supplies the others.
+    blocks = LocalBlocks(store, None)
+    paid = [at for at in range(first, height + 1) if any(each.bodies for each in blocks.find(at))]
+    middle = paid[len(paid) // 2]
     account = min(key for key, _ in store.scan(schema.ACCOUNT))
     store.write([{schema.at_height(schema.BLOCK, middle): b"rot", account: b"rot"}])
     store.close()
