@@ -89,6 +89,8 @@ def verify_export(folder: Path, genesis: Path, through: date | None, as_json: bo
         fail(as_json, f"{folder} is not a directory")
     try:
         verifier = Verifier(folder, read_genesis(genesis), through, display)
+        if not as_json:
+            verifier.on_day = _print_day
         verifier.run()
     except Mismatch as error:
         problem = _problem(error)

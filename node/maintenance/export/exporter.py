@@ -31,7 +31,7 @@ from tallystick.node.maintenance.export.manifest import (
     read_manifest,
 )
 from tallystick.node.maintenance.export.mismatch import Kind, Mismatch
-from tallystick.node.maintenance.export.parquet_files import TableWriter
+from tallystick.node.maintenance.export.parquet_files import TableWriter, check_files_are_whole
 from tallystick.node.maintenance.export.tables import TABLES, VIEWS_FILE, day_of, views_sql
 from tallystick.node.maintenance.export.working_ledger import WorkingLedger, temporary_store
 from tallystick.node.maintenance.replay import problems
@@ -91,6 +91,8 @@ class Exporter:
             self.existing = {
                 day: read_manifest(self.folder, day, self.genesis) for day in days_in(self.folder)
             }
+            for day in self.existing:
+                check_files_are_whole(self.folder, day)
             if not (self.folder / VIEWS_FILE).exists():
                 replace_file(self.folder / VIEWS_FILE, views_sql().encode(), mode=0o666)
             done = self._unbroken()
@@ -100,7 +102,7 @@ class Exporter:
     def _lock(self, stack: ExitStack) -> None:
         self.folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         names = {each.name for each in self.folder.iterdir()} - {"lost+found"}
-        if names and not names & {WORK_FOLDER, VIEWS_FILE}:
+        if names and not names & {WORK_FOLDER, VIEWS_FILE} and not days_in(self.folder):
             raise OperationalError(
                 f"{self.folder} is not empty and is not an export; choose another folder"
             )

@@ -1,8 +1,9 @@
 """Streams rows into a Parquet file, and compares a Parquet file with the rows it should have."""
 
+import os
 from collections import deque
 from collections.abc import Generator, Iterator, Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 from datetime import date, timedelta
 from itertools import islice
 from pathlib import Path
@@ -14,7 +15,7 @@ import pyarrow.parquet as pq
 from tallystick.common.atomic_files import sync_file
 from tallystick.node.maintenance.export.manifest import folder_name
 from tallystick.node.maintenance.export.mismatch import Kind, Mismatch
-from tallystick.node.maintenance.export.tables import EPOCH, FORMAT, Column, Row, Table
+from tallystick.node.maintenance.export.tables import EPOCH, FORMAT, TABLES, Column, Row, Table
 
 BATCH_ROWS: Final = 2_048
 """Rows that are converted between Python and Arrow at a time."""
@@ -23,6 +24,7 @@ ROW_GROUP_BYTES: Final = 8 * 1024 * 1024
 LOOKAHEAD_ROWS: Final = 4_096
 """How far to search for an expected row, to tell an added row from a dropped one."""
 
+_MAGIC: Final = b"PAR1"
 _TYPES: Final = {
     "bigint": pa.int64(),
     "varchar": pa.string(),
@@ -88,6 +90,23 @@ class TableWriter:
     def close(self) -> None:
         with closing(self._file):
             self._writer.close()
+
+
+def check_files_are_whole(export: Path, day: date) -> None:
+    """Raise `Mismatch` if a day's file is missing or cut short, as after an interrupted copy or
+    restore. This reads only the last bytes of each file, so it does not replace verification.
+    """
+    for table in TABLES:
+        name, end = f"{folder_name(day)}/{table.file_name}", b""
+        with suppress(FileNotFoundError), (export / name).open("rb") as file:
+            file.seek(max(0, file.seek(0, os.SEEK_END) - len(_MAGIC)))
+            end = file.read()
+        if end != _MAGIC:
+            message = (
+                f"{name} is missing or truncated. Restore it, or delete {folder_name(day)} and "
+                "export again"
+            )
+            raise Mismatch(Kind.BAD_FILE, message, day, table.name)
 
 
 class TableReader:

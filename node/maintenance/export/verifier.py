@@ -6,6 +6,7 @@ itself. The checksums in a manifest are checked last and prove nothing on their 
 """
 
 from collections import deque
+from collections.abc import Callable
 from contextlib import ExitStack, closing
 from dataclasses import dataclass, field
 from datetime import date, timedelta
@@ -66,6 +67,7 @@ class Verifier:
     through: date | None = None
     progress: Progress = lambda *_: None
     check_vote: Verify = verify_vote
+    on_day: Callable[[Manifest], None] = lambda _: None
     verified: list[Manifest] = field(default_factory=list, init=False)
     """The days that have been verified so far."""
 
@@ -92,6 +94,7 @@ class Verifier:
                     day.finish(duckdb)
                 deque(working.sweep(), maxlen=0)
                 self.verified.append(manifest)
+                self.on_day(manifest)
         if self.through is not None and manifests[-1].decoded_closing().day <= self.through:
             raise self._missing(self.through)
         views, expected = self.folder / VIEWS_FILE, views_sql().encode()

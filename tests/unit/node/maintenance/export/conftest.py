@@ -32,5 +32,5 @@ def original(records: list[BlockRecord], tmp_path_factory: pytest.TempPathFactor
 @pytest.fixture
 def folder(original: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """Return a copy of the export. Temporary ledgers are kept in memory, which is faster."""
-    monkeypatch.setattr(working_ledger, "scratch_in", lambda _: MemoryStore())
+    monkeypatch.setattr(working_ledger, "scratch_in", lambda *_: MemoryStore())
     return shutil.copytree(original, tmp_path / "export")

@@ -12,6 +12,7 @@ from tallystick.network.wire.errors import OperationalError
 from tallystick.node.core.ledger.block_record import BlockRecord
 from tallystick.node.maintenance.export import parquet_files
 from tallystick.node.maintenance.export.exporter import Exporter
+from tallystick.node.maintenance.export.mismatch import Mismatch
 from tallystick.node.maintenance.export.tables import DAY_MS, day_of
 from tallystick.node.maintenance.export.verifier import Verifier
 from tallystick.node.maintenance.replay.problems import ProblemFound
@@ -67,6 +68,28 @@ def test_a_deleted_day_is_written_again(folder: Path, records: list[BlockRecord]
     shutil.rmtree(folder / f"day={SECOND}")
     assert written(export(folder, Source(records))) == [SECOND]
     assert contents(folder) == before
+
+
+@pytest.mark.parametrize("kept_bytes", [None, 0, 100])
+def test_a_partly_restored_day_is_not_reported_as_exported(
+    folder: Path, kept_bytes: int | None
+) -> None:
+    file = folder / f"day={SECOND}/entries.parquet"
+    content = file.read_bytes()
+    file.unlink()
+    if kept_bytes is not None:
+        file.write_bytes(content[:kept_bytes])
+    with pytest.raises(Mismatch, match=f"day={SECOND}/entries.parquet is missing or truncated"):
+        export(folder, Source([]))
+
+
+def test_an_export_continues_in_a_copy_of_only_its_days(
+    folder: Path, records: list[BlockRecord], tmp_path: Path
+) -> None:
+    copy = tmp_path / "copy"
+    shutil.copytree(folder / f"day={FIRST}", copy / f"day={FIRST}")
+    assert written(export(copy, Source(records))) == [SECOND, THIRD]
+    assert contents(copy) == contents(folder)
 
 
 def test_a_damaged_saved_state_is_ignored(
