@@ -57,6 +57,7 @@ from tallystick.services.books.database import Database
 from tallystick.services.books.projection.block_writer import BlockWriter
 from tallystick.services.books.projection.table_generations import initialize_books
 from tallystick.services.books.read_snapshot import Books
+from tallystick.services.books.shard import adopt_shard
 from tallystick.services.books.store.migration_runner import migrate
 from tallystick.services.books.sync.block_verifier import BlockRangeVerifier
 from tallystick.services.personal_data.vault import Vault
@@ -428,15 +429,18 @@ def _anything(draw: Random, town: Town, people: list[Holder]) -> bytes:
             return town.pays(payer, payee, draw.randint(1, 300_00), asset)
 
 
-async def filled_books(database: Database, town: Town, vault: Vault | None = None) -> Books:
+async def filled_books(
+    database: Database, town: Town, vault: Vault | None = None, banks: tuple[int, ...] = ()
+) -> Books:
     """Load a test network's ledger into an empty books database, with the records that receipts and
-    rebuilds need.
+    rebuilds need. With `banks`, the database is a shard.
     """
     from tests.books.runs import runs_of  # avoids a circular import of `Town`
 
     await database.write(migrate)
     await database.write(initialize_books, town.genesis)
     checker = BlockRangeVerifier(town.genesis, 0, town.blocks[0].header.parent_link)
-    await database.write(store_ranges, [checker.take(data) for data in runs_of(town)])
-    await database.write(BlockWriter().write, town.blocks)
+    await database.write(adopt_shard, town.genesis, [*map(str, banks)])
+    written = await database.write(BlockWriter().write, town.blocks)
+    await database.write(store_ranges, [checker.take(data) for data in runs_of(town)], written)
     return Books(database, town.genesis, vault=vault)

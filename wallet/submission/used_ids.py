@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from tallystick.network.wire.ids import AccountId, PaymentId
+from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.wallet.core.outcomes import ReceiptOutcome
 from tallystick.wallet.errors import (
     Archived,
@@ -99,6 +100,12 @@ class NoOutcome:
 
     def __bool__(self) -> bool:
         return False
+
+
+class _OtherShard(Unreachable):
+    """Raised when the network file lists no books instance that has the account. Unlike an outage,
+    this lasts, so the wallet must not fall back on the ledger's two days.
+    """
 
 
 class UsedIds:
@@ -178,8 +185,12 @@ class UsedIds:
         if not members.deny:
             raise Unreachable(members.silence or "too few validators responded")
         if self._books.known:  # The books service accepts tokens that are bound to accounts.
-            with suppress(Unreachable):
+            try:
                 return await self._ask_books(account, id_)
+            except _OtherShard:
+                raise
+            except Unreachable:
+                pass
         self._denied_until_s = time.monotonic() + SKIP_NODES_S
         return NoOutcome(Word.LEDGER)
 
@@ -239,6 +250,8 @@ class UsedIds:
         except Denied:
             return NoOutcome(Word.LEDGER)
         except WalletError as error:
+            if error.code == RejectReason.WRONG_SHARD.code:
+                raise _OtherShard(error.message) from None
             raise Unreachable(
                 "the nodes have pruned old blocks, and the books service lookup failed: "
                 f"{error.message}"

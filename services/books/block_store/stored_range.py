@@ -1,7 +1,8 @@
 """The two encodings of a stored block range: whole, or pruned to a shard's transactions.
 
 A whole range is a zlib stream of the `BlockRun` as a node sent it. A pruned range keeps the headers
-and the certificate, and has empty bytes in place of each omitted transaction, outcome and finding.
+and the certificate. Once decoded, it has empty bytes in place of each omitted transaction, outcome
+and finding.
 """
 
 import zlib
@@ -12,7 +13,10 @@ from typing import Final
 import msgspec
 
 from tallystick.network.proofs.block_range import BLOCK_RUN, BlockRun, RunBlock
+from tallystick.network.proofs.quorum_certificates import Certificate
+from tallystick.network.wire.blocks import Header, Result
 from tallystick.network.wire.errors import present
+from tallystick.network.wire.membership import EpochMembers
 from tallystick.services.books.block_store.pruned_tree import PrunedTree, gap_roots
 from tallystick.services.books.certified_block import Block, blocks_of
 
@@ -29,7 +33,7 @@ _PRUNED: Final = b"\x00"
 """The first byte of a pruned range. No zlib stream starts with it."""
 
 
-class StoredRange(msgspec.Struct, array_like=True, frozen=True):
+class StoredRange(msgspec.Struct, frozen=True):
     """A block range from the block store."""
 
     run: BlockRun
@@ -57,13 +61,44 @@ class StoredRange(msgspec.Struct, array_like=True, frozen=True):
         )
 
 
-_decode_pruned: Final = msgspec.msgpack.Decoder(StoredRange).decode
+class _PrunedBlock(msgspec.Struct, array_like=True, frozen=True):
+    header: Header
+    result: Result
+    sizes: list[int]
+    """The whole block's numbers of transactions, outcomes and findings."""
+    rows: list[tuple[int, list[bytes]]]
+    """Each kept index with its transaction, outcome and findings. They are adjacent so that
+    compression removes the account and the id that an outcome repeats.
+    """
+    gaps: tuple[bytes, bytes]
+
+    def padded(self) -> RunBlock:
+        """Return the block with empty bytes in place of everything that was omitted."""
+        lists = [[b""] * size for size in self.sizes]
+        for index, row in self.rows:
+            for leaves, leaf in zip(lists, row, strict=True):
+                if leaf:
+                    leaves[index] = leaf
+        return RunBlock(self.header, self.result, *map(tuple, lists))
+
+
+class _PrunedRange(msgspec.Struct, array_like=True, frozen=True):
+    blocks: tuple[_PrunedBlock, ...]
+    certificate: Certificate
+    peaks: bytes
+    opens: EpochMembers | None
+
+
+_decode_pruned: Final = msgspec.msgpack.Decoder(_PrunedRange).decode
 
 
 def decode_range(data: bytes) -> StoredRange:
     """Decode a row of `RECORDS`."""
     if data.startswith(_PRUNED):
-        return _decode_pruned(zlib.decompress(data[1:]))
+        stored = _decode_pruned(zlib.decompress(data[1:]))
+        blocks = tuple(each.padded() for each in stored.blocks)
+        run = BlockRun(1, blocks, stored.certificate, stored.peaks, stored.opens)
+        return StoredRange(run, tuple(each.gaps for each in stored.blocks))
     return StoredRange(BLOCK_RUN.decode_own(zlib.decompress(data)))
 
 
@@ -74,24 +109,21 @@ def encode_whole(run: bytes) -> bytes:
 
 def encode_pruned(source: StoredRange, blocks: Sequence[Block]) -> bytes:
     """Return the stored form of a range with only the outcomes that its `blocks` have in `kept`."""
-    pruned, gaps = [], []
+    pruned = []
     for offset, block in enumerate(blocks):
         ordered = block.ordered_indexes
         kept = (*ordered, *block.deferred_indexes)
         if source.gaps is None:
-            gaps.append((gap_roots(block.bodies, ordered), gap_roots(block.outcomes, kept)))
+            gaps = gap_roots(block.bodies, ordered), gap_roots(block.outcomes, kept)
         else:
             bodies, outcomes = source.pruned_trees(offset)
-            gaps.append((bodies.gap_roots(ordered), outcomes.gap_roots(kept)))
-        leaves = (_only(each, kept) for each in (block.bodies, block.outcomes, block.findings))
-        pruned.append(RunBlock(block.header, block.result, *leaves))
-    run = msgspec.structs.replace(source.run, blocks=tuple(pruned))
-    return _PRUNED + compress(msgspec.msgpack.encode(StoredRange(run, tuple(gaps))), _LEVEL)
-
-
-def _only(leaves: Sequence[bytes], kept: Sequence[int]) -> tuple[bytes, ...]:
-    wanted = set(kept)
-    return tuple([leaf if index in wanted else b"" for index, leaf in enumerate(leaves)])
+            gaps = bodies.gap_roots(ordered), outcomes.gap_roots(kept)
+        lists = block.bodies, block.outcomes, block.findings
+        rows = [(at, [each[at] if at < len(each) else b"" for each in lists]) for at in kept]
+        pruned.append(_PrunedBlock(block.header, block.result, [*map(len, lists)], rows, gaps))
+    run = source.run
+    stored = _PrunedRange(tuple(pruned), run.certificate, run.peaks, run.opens)
+    return _PRUNED + compress(msgspec.msgpack.encode(stored), _LEVEL)
 
 
 def _stored(leaves: Sequence[bytes]) -> dict[int, bytes]:

@@ -16,17 +16,20 @@ import pytest
 
 from tallystick.network.ethereum.erc20 import Assets
 from tallystick.network.proofs.receipts import INTERIM, OUTCOME
+from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.transactions.codec import decode_canonical, encode
 from tallystick.network.wire.transactions.controls import LimitSet
 from tallystick.server.http.route import Route
 from tallystick.services.books.api.events import events_after
 from tallystick.services.books.api.routes import ROUTES
 from tallystick.services.books.api.shard_routing import SAME_ON_EVERY_SHARD
+from tallystick.services.books.api.webhook_events import LedgerEvents
 from tallystick.services.books.cursor import Place
 from tallystick.services.books.ethereum.rpc_handler import RpcHandler
 from tallystick.services.books.network_check import WrongShard
 from tallystick.services.books.visibility import Viewer
 from tallystick.services.books.web.routes import _AUTHENTICATED_PAGES
+from tallystick.services.books.webhooks.subscriptions import Webhook
 from tallystick.services.fraud.payment_source import payers, payments_after
 from tallystick.services.relay import event_reader
 from tests.books import settlement
@@ -95,6 +98,8 @@ def _values(path: str) -> list[dict[str, str]]:
 def _queries(route: Route) -> list[dict[str, str]]:
     names, accounts = dict(route.query), [each.account.hex() for each in _holders()]
     base = {"asset": "USD"} if route.path in ("/v1/queue", "/v1/liquidity") else {}
+    if route.path.startswith("/v1/case-exports"):
+        base["format"] = "csv"  # a workbook contains the second in which it was written
     tried = {
         "other": [str(BIRCH), *accounts] if route.path == "/v1/payments" else accounts[1:2],
         "account": accounts[:3],
@@ -108,6 +113,7 @@ def _queries(route: Route) -> list[dict[str, str]]:
 def _body(route: Route, bank: int) -> bytes | None:
     made = mixed_town()
     own = next(each for each in _outcomes() if each.account == made.town.root(bank).account)
+    holder = next(each for each in _holders() if each.bank == bank)
     rows = LimitSet("USD", 2, settlement.NO_ACCOUNT, (settlement.HIDDEN,), bytes(32))
     change = encode(decode_canonical(made.policy(ALDER, rows)))
     bodies = {
@@ -115,7 +121,9 @@ def _body(route: Route, bank: int) -> bytes | None:
         "/v1/references": {
             "references": [{"account": own.account.hex(), "id": own.id.hex(), "reference": "R-1"}]
         },
-        "/v1/cases": {"account": own.account.hex(), "title": "Review"},
+        "/v1/cases": {"account": holder.account.hex(), "reason": "Review"},
+        "/v1/cases/{number}/history": {"action": "note", "text": "Checked"},
+        "/v1/payments/{account}/{id}/notes": {"text": "Checked"},
     }
     return (
         None
@@ -159,6 +167,7 @@ def test_every_route_answers_a_bank_as_full_books_do(
             assert full[0] < 500, url
             succeeded |= {route.name} if full[0] < 300 else set()
     assert len(succeeded) >= 25
+    assert {"open_case", "get_case", "change_case"} <= succeeded
 
 
 @pytest.mark.slow
@@ -240,6 +249,23 @@ def test_streams_webhooks_the_relay_and_fraud_read_the_same(stages: Stages, bank
     full, shard = (s.run(s.books.ask(read)) for s in (stages["full"], stages[SHARD_OF[bank]]))
     assert shard == full
     assert all(full[:2])
+
+
+@pytest.mark.parametrize("bank", BANKS)
+def test_a_webhook_gets_the_same_events_and_retries(stages: Stages, bank: int) -> None:
+    async def delivered(stage: PagesStage, viewer: Viewer) -> Any:
+        source, webhook = LedgerEvents(stage.books), Webhook(1, "", (), viewer, None, 0)
+        events, position = await source.after(webhook, 200)
+        again = [await source.at(webhook, each.position, each.side) for each in events[::9]]
+        return events, again, position
+
+    viewer, pair = Viewer("staff", participant=bank), (stages["full"], stages[SHARD_OF[bank]])
+    full, shard = (stage.run(delivered(stage, viewer)) for stage in pair)
+    assert shard == full
+    assert all(full[1])
+    other = Viewer("staff", participant=CEDAR if bank in (ALDER, BIRCH) else ALDER)
+    with pytest.raises(Refused, match=SHARD_OF[other.bank]):  # so its position does not advance
+        pair[1].run(delivered(pair[1], other))
 
 
 def test_the_relay_and_the_fraud_service_do_not_serve_another_shards_bank(stages: Stages) -> None:

@@ -2,10 +2,12 @@
 
 import json
 from collections.abc import Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
+from functools import partial
 from hashlib import sha256
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock, patch
 
 import pytest
 from cryptography import x509
@@ -16,7 +18,9 @@ from tallystick.cli.doctor.findings import Verdict
 from tallystick.network.wire.genesis import genesis_to_json
 from tallystick.services.books.config import load_config
 from tallystick.wallet.client import Wallet
-from tallystick.wallet.errors import BadFile, NotAccepted
+from tallystick.wallet.core.outcomes import Settled
+from tallystick.wallet.errors import Archived, BadFile, NotAccepted, Unreachable
+from tallystick.wallet.submission.used_ids import NoOutcome, UsedIds, Word, _ValidatorLookup
 from tallystick.wallet.transport.network_file import NetworkFile
 from tests.books.ledgers import ALDER, BIRCH, Town
 from tests.books.stage import BooksStage
@@ -49,8 +53,8 @@ def _entry(stage: BooksStage) -> dict[str, Any]:
 @pytest.fixture(scope="module")
 def stages(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[BooksStage]]:
     issuer = Issuer()
-    with pytest.MonkeyPatch.context() as patch:  # both trust one identity provider
-        patch.setattr("tests.books.stage.Issuer", lambda: issuer)
+    with pytest.MonkeyPatch.context() as patcher:  # both trust one identity provider
+        patcher.setattr("tests.books.stage.Issuer", lambda: issuer)
         west, east = (
             BooksStage(tmp_path_factory.mktemp("s"), TOWN, banks=(str(b),)) for b in (ALDER, BIRCH)
         )
@@ -79,6 +83,33 @@ async def test_a_shard_listed_as_full_books_never_reports_an_id_as_unused(
     ) as wallet:
         with pytest.raises(NotAccepted, match="only the data of Alder Bank"):
             await wallet.books.outcome(BOB.account, PAID.id, 0)
+
+
+@pytest.mark.parametrize("kind", ["bank", "customer"])
+@pytest.mark.parametrize("is_listed", [True, False])
+async def test_a_retry_after_the_nodes_forgot_the_id_never_finds_it_unused(
+    stages: list[BooksStage], tmp_path: Path, kind: str, is_listed: bool
+) -> None:
+    """The nodes have pruned the payment, or do not let a customer's token ask for it."""
+
+    async def ask_nodes(lookup: Any) -> None:
+        lookup.pruned = kind == "bank"
+
+    shards = [_entry(each) | {"banks": each.banks} for each in stages[: 1 + is_listed]]
+    token = getattr(stages[0], kind)(BOB)
+    with (
+        patch.multiple(_ValidatorLookup, ask=ask_nodes, deny=kind == "customer"),
+        patch.object(UsedIds, "_recent_height", AsyncMock(return_value=TOWN.ledger.height)),
+    ):
+        async with Wallet(_file(tmp_path, book_shards=shards), token=token) as wallet:
+            lookup = partial(wallet.used_ids.outcome_ever, BOB.account, timeout_s=0)
+            if not is_listed:
+                with pytest.raises(Unreachable, match="only the data of Alder Bank"):
+                    await lookup(PAID.id)
+                return
+            with suppress(Archived):  # a customer's token may learn only that the id was used
+                assert isinstance(await lookup(PAID.id), Settled)
+            assert await lookup(bytes(32)) == NoOutcome(Word.BOOKS)
 
 
 @pytest.mark.parametrize(

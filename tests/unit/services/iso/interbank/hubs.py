@@ -72,6 +72,8 @@ class Hub:
         """The number of the root key that signs gateway descriptors."""
         self.store = ""
         """The URL of the books database. If empty, an SQLite file is used."""
+        self.is_shard = False
+        """Whether its books database has only this bank."""
         self._blocks = 0
         folder.mkdir(parents=True)
         self.tls = make_identity("hub", folder / "tls.key", folder / "tls.crt")
@@ -79,7 +81,8 @@ class Hub:
     async def open(self) -> None:
         """Start listening and create a gateway descriptor for that address."""
         self.database = open_database(self.store or f"sqlite:///{self.folder / 'books.sqlite'}")
-        self.books = await filled_books(self.database, self.town)
+        banks = (self.bank,) if self.is_shard else ()
+        self.books = await filled_books(self.database, self.town, banks=banks)
         self._blocks = len(self.town.blocks)
         settings = SimpleNamespace(people_keys="sqlite:///people-keys.sqlite")
         self.vault = open_vault(settings, self.folder / "books.toml")
@@ -143,8 +146,8 @@ class Hub:
         if blocks[height:]:
             checker = BlockRangeVerifier(self.town.genesis, height, blocks[height - 1].link)
             runs = [checker.take(data) for data in runs_of(self.town, height + 1)]
-            await self.database.write(store_ranges, runs)
-            await self.database.write(BlockWriter().write, blocks[height:])
+            written = await self.database.write(BlockWriter().write, blocks[height:])
+            await self.database.write(store_ranges, runs, written)
         self._blocks = len(blocks)
         return await self.arriving.look()
 
@@ -161,13 +164,14 @@ class Hub:
 
 @asynccontextmanager
 async def hubs(
-    folder: Path, town: Town, *banks: int, stores: Sequence[str] = ()
+    folder: Path, town: Town, *banks: int, stores: Sequence[str] = (), sharded: bool = False
 ) -> AsyncIterator[list[Hub]]:
     """Yield gateways that trust each other's descriptors. `stores` are their database URLs."""
     opened = [Hub(folder / str(bank), town, bank) for bank in banks]
     for hub, store in zip(opened, stores, strict=False):
         hub.store = store
     for hub in opened:
+        hub.is_shard = sharded
         await hub.open()
     for hub in opened:
         for other in opened:
