@@ -10,6 +10,7 @@ For plain payments they cost less than a microsecond per changed account.
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from collections.abc import Set as AbstractSet
+from functools import cache
 from types import MappingProxyType
 
 import msgspec
@@ -181,7 +182,7 @@ def check_records(records: Iterable[bytes], level: Level) -> None:
 
     Older releases refuse a ledger that contains other records.
     """
-    known = {name.encode() for name, _ in level.records}
+    known = _record_types(level.records)
     for key in records:
         if key.partition(b"/")[0] not in known:
             broken(
@@ -189,6 +190,11 @@ def check_records(records: Iterable[bytes], level: Level) -> None:
                 key=key,
                 level=level.number,
             )
+
+
+@cache
+def _record_types(records: tuple[tuple[str, int], ...]) -> frozenset[bytes]:
+    return frozenset(name.encode() for name, _ in records)
 
 
 def _name(account: Account) -> dict[str, object]:

@@ -82,11 +82,18 @@ class Step(Struct):
         durable = self.durable
         return bool(self.pairs or self.guard or self.after or durable.own or durable.received)
 
-    def effects(self, token: int | None, deadline_ms: int) -> Effects:
+    def effects(self, token: int | None, deadline_ms: int, clients_wait: bool = True) -> Effects:
         """Return the step's immutable effects. `token` identifies the write batch, and is None if
         there is nothing to write.
+
+        `clients_wait` is False if every client of this node waits for a final outcome, and none
+        only for its transactions to be stored.
         """
-        persist = None if token is None else DiskBatch(token, self.pairs, self.guard)
+        persist = None
+        if token is not None:
+            stores = clients_wait and self.durable.received
+            awaited = bool(self.after or self.guard or self.durable.own or stores)
+            persist = DiskBatch(token, self.pairs, self.guard, awaited)
         return Effects(
             persist, tuple(self.after), tuple(self.now), deadline_ms, tuple(self.trace_events)
         )

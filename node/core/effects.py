@@ -28,6 +28,10 @@ class DiskBatch(Struct, frozen=True):
     token: int
     pairs: Mapping[bytes, bytes | None]
     guard: bytes | None = None
+    awaited: bool = True
+    """False if no message, vote or client waits for this batch. The runtime may then delay it
+    briefly, so that it shares a sync with the next one.
+    """
 
 
 class SendAfterSync(Struct, frozen=True):

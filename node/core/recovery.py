@@ -19,7 +19,7 @@ from tallystick.network.wire.ids import Link, NodeId
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.block_data import BLOCK_DATA, block_of, describe
 from tallystick.node.core.ledger.ledger import Ledger
-from tallystick.node.core.ports import GuardRecord, VerifyVote, VoteSigner
+from tallystick.node.core.ports import GuardRecord, Pairs, VerifyVote, VoteSigner
 from tallystick.node.core.proposals.validation import ProposalValidator
 
 
@@ -125,13 +125,30 @@ def guard_fault(
     return None
 
 
-def no_longer_pending(ledger: Ledger) -> dict[bytes, bytes | None]:
-    """Return the database deletions that remove saved proposals that are no longer needed, because
-    a block at their height has become final.
+class SavedProposals:
+    """The non-final blocks that are stored in the database, by row key and height.
+
+    They are listed in memory, because a scan of their table passes over the deletion marker of
+    every recent block.
     """
-    rows = list(ledger.store.scan(schema.PENDING))
-    final = ledger.height
-    return {key: None for key, data in rows if BLOCK_DATA.decode(data).header.height <= final}
+
+    __slots__ = ("_heights",)
+
+    def __init__(self, ledger: Ledger) -> None:
+        """List the stored proposals. Call `restored` first, which reports damaged ones."""
+        rows = ledger.store.scan(schema.PENDING)
+        self._heights = {key: BLOCK_DATA.decode(data).header.height for key, data in rows}
+
+    def save(self, block: engine_api.Block, pairs: Pairs) -> None:
+        """Add a proposed block to the write batch `pairs`."""
+        key = schema.PENDING + block.link
+        pairs[key], self._heights[key] = block.data, block.height
+
+    def delete_up_to(self, final_height: int, pairs: Pairs) -> None:
+        """Add to `pairs` the deletion of every proposal at a height that has a final block."""
+        for key in [key for key, height in self._heights.items() if height <= final_height]:
+            pairs[key] = None
+            del self._heights[key]
 
 
 def next_epoch(ledger: Ledger, guard: bytes | None) -> engine_api.Restored:

@@ -111,6 +111,7 @@ class Replica:
         self._guard_to_repeat = recovery.guard_to_repeat(self.ledger, guard)
         self._crypto = recovery.Crypto(signer, verify)
         self._begin(recovery.restored(self.ledger, self.judging, guard), now_ms)
+        self._saved = recovery.SavedProposals(self.ledger)
 
     # -- Entry point -------------------------------------------------------------------------------
 
@@ -132,8 +133,8 @@ class Replica:
             return Effects(immediate=(Halt(self.halted),), deadline_ms=now_ms)
         if self.ledger.rows.unsaved:
             step.pairs.update(self.ledger.rows.drain())
-        if self._batches.submissions.replies:
-            step.after.extend(self._batches.submissions.drain())
+        if (submissions := self._batches.submissions).replies:
+            step.after.extend(submissions.drain())
         token = None
         if step.must_persist:
             step.take_along()
@@ -142,7 +143,8 @@ class Replica:
             self._durable[token] = step.durable
             self.moments.handed_over(now_ms)
         self._quiet_until_ms = self._wakes_ms()
-        return step.effects(token, min(self._engine.deadline_ms, self._quiet_until_ms))
+        deadline_ms = min(self._engine.deadline_ms, self._quiet_until_ms)
+        return step.effects(token, deadline_ms, submissions.wait_for_storage)
 
     def _begin(self, restored: engine_api.Restored, now_ms: int) -> None:
         """Start the consensus engine for the ledger's current epoch."""
@@ -408,7 +410,7 @@ class Replica:
                 self._batches.flush(now_ms, step, force=True)
                 self.judging.hold(block.link, content_of(block), needed=True)
                 if block.height > self.ledger.height:
-                    step.pairs[schema.PENDING + block.link] = block.data
+                    self._saved.save(block, step.pairs)
             case engine_api.ValidateBlock():
                 return self.judging.validate(effect, now_ms, step)
             case engine_api.Final(block, certificate):
@@ -477,8 +479,7 @@ class Replica:
             self._step.trace("block-final", height=layer.header.height, **layer.tally())
         self.checkpoints.became_final(layers, self._step)
         self.judging.forget_below(keep_wants=self.catch_up.behind)
-        if self.ledger.height % 64 == 0:
-            self._step.pairs.update(recovery.no_longer_pending(self.ledger))
+        self._saved.delete_up_to(self.ledger.height, self._step.pairs)
 
     # -- Queries -----------------------------------------------------------------------------------
 

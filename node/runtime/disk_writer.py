@@ -6,16 +6,19 @@ batches go into one synced write, so a slow disk produces larger writes instead 
 The double-sign guard file is synced shortly afterwards. This is safe because the durable batch
 contains the same record, and startup uses the newer of the two.
 
+A small batch that nothing waits for is delayed until an awaited batch follows or the ledger is
+read, and for at most `DEFER_SECONDS`. Batches are never reordered, so the core sees only a slower
+write.
+
 Any error stops the writer. A failed fsync is never retried, because the kernel may drop the pages
 and report success on the next call. `event_loop` sends the messages that were waiting for each
 batch.
 """
 
 import asyncio
-import contextlib
 import threading
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from queue import Empty, SimpleQueue
 from typing import Protocol
@@ -31,6 +34,14 @@ GUARD_SYNC_SECONDS = 0.1
 """Maximum time by which the double-sign guard file can lag behind the database after a power
 failure.
 """
+
+DEFER_SECONDS = 0.02
+"""Maximum delay of a batch that nothing waits for. From 50 payments per second, a vote usually
+follows within this time, and the two share one sync.
+"""
+
+DEFERRED_ROWS_MAX = 64
+"""Maximum rows of a delayed batch. A larger one would delay the vote that shares its sync."""
 
 
 class DurableStore(Protocol):
@@ -85,6 +96,10 @@ class BatchWriter(Protocol):
 
     def hand_over(self, batch: DiskBatch) -> None: ...
 
+    def expedite(self) -> None:
+        """Start writing the batches that were delayed because nothing waited for them."""
+        ...
+
     async def stop(self) -> None:
         """Write all queued batches, then stop."""
         ...
@@ -117,6 +132,9 @@ class DiskWriter:
         self._guard_due_s: float | None = None
         """Deadline for syncing the double-sign guard file, or None if it is already synced."""
         self._marks: dict[int, int] = {}
+        self._queued: list[DiskBatch | None] = []
+        """What the event loop has not passed to the thread yet, in order."""
+        self._deferral: asyncio.TimerHandle | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
         self._ended: asyncio.Event | None = None
         self._on_written: Callable[[GroupCommit], None] = lambda written: None
@@ -138,13 +156,32 @@ class DiskWriter:
         delay messages to peers.
         """
         self._marks[batch.token] = self._store.mark
-        asyncio.get_running_loop().call_soon(self._waiting.put, batch)
+        self._queued.append(batch)
+        loop = asyncio.get_running_loop()
+        if batch.awaited or len(batch.pairs) > DEFERRED_ROWS_MAX:
+            loop.call_soon(self._pass_on)
+        elif self._deferral is None:
+            self._deferral = loop.call_later(DEFER_SECONDS, self._pass_on)
+
+    def expedite(self) -> None:
+        if self._deferral is not None:
+            self._pass_on()
+
+    def _pass_on(self) -> None:
+        """Pass the queued batches to the writer thread."""
+        if self._deferral is not None:
+            self._deferral.cancel()
+            self._deferral = None
+        for batch in self._queued:
+            self._waiting.put(batch)
+        self._queued.clear()
 
     async def stop(self) -> None:
         """Write all queued batches, then stop the thread."""
         if self._ended is None:
             return
-        asyncio.get_running_loop().call_soon(self._waiting.put, None)
+        self._queued.append(None)
+        self._pass_on()
         await self._ended.wait()
         self._thread.join()
 
@@ -153,8 +190,7 @@ class DiskWriter:
         try:
             while batches := self._next():
                 began = time.perf_counter()
-                with self._timed():
-                    self._write(batches)
+                self._timed(self._write, batches)
                 written = GroupCommit(
                     tuple(batch.token for batch in batches), time.perf_counter() - began
                 )
@@ -200,20 +236,18 @@ class DiskWriter:
 
     def _sync_guard(self) -> None:
         if self._guard is not None and self._guard_due_s is not None:
-            with self._timed():
-                self._guard.sync()
+            self._timed(self._guard.sync)
             self._guard_due_s = None
 
-    @contextlib.contextmanager
-    def _timed(self) -> Iterator[None]:
-        """Report the start and end of a write to the disk health monitor.
+    def _timed(self, write: Callable[..., None], *arguments: object) -> None:
+        """Call `write`, and report its start and end to the disk health monitor.
 
         A failed write is never marked as ended, so the halting node's last report points to the
         disk.
         """
         if self._health is not None:
             self._health.begin()
-        yield
+        write(*arguments)
         if self._health is not None:
             self._health.end()
 

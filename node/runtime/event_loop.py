@@ -266,7 +266,8 @@ class Driver(Generic[ReaderT_co, StatusT_co]):
 
     @property
     def reader(self) -> ReaderT_co:
-        """Read-only access to the certified ledger."""
+        """Read-only access to the certified ledger. A block that is read is written at once."""
+        self._writer.expedite()
         return self._replica.reader
 
     @property
@@ -276,6 +277,7 @@ class Driver(Generic[ReaderT_co, StatusT_co]):
 
     def status(self) -> StatusT_co:
         """Return the replica's status, with `halted` also set for failures outside the replica."""
+        self._writer.expedite()
         status = self._replica.status()
         if self._halted is not None and status.halted is None:
             return replace(status, halted=self._halted)

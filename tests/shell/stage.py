@@ -69,6 +69,9 @@ class HeldDisk:
     def hand_over(self, batch: DiskBatch) -> None:
         self.waiting.append(batch)
 
+    def expedite(self) -> None:
+        self.story += [f"expedited {batch.token}" for batch in self.waiting if not batch.awaited]
+
     def sync(self, count: int = 1) -> None:
         """Complete the oldest `count` batches as one group commit."""
         done, self.waiting = self.waiting[:count], self.waiting[count:]

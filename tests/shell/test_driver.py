@@ -61,6 +61,22 @@ def test_a_promise_leaves_only_when_its_batch_is_durable(tmp_path: Path) -> None
     play(story(), shell.loop)
 
 
+def test_a_read_of_the_ledger_or_the_status_ends_the_delay_of_a_write(tmp_path: Path) -> None:
+    final = Effects(DiskBatch(1, {b"k": b"v"}, awaited=False))
+    shell = Shell(tmp_path, frames({b"commit": final}))
+
+    async def story() -> None:
+        await shell.driver.start()
+        shell.driver.on_frame(A, b"commit")
+        assert shell.story == []
+        assert shell.driver.reader is shell.replica.reader
+        assert shell.story == ["expedited 1"]
+        shell.driver.status()
+        assert shell.story == ["expedited 1"] * 2
+
+    play(story(), shell.loop)
+
+
 def test_hearsay_leaves_at_once_while_the_promise_of_the_same_step_waits(tmp_path: Path) -> None:
     step = Effects(
         DiskBatch(1, {}), (SendAfterSync(B, b"held"),), immediate=(SendNow(None, b"bodies"),)

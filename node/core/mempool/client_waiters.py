@@ -42,6 +42,11 @@ class Submissions:
     stops waiting is told that they were received.
     """
 
+    @property
+    def wait_for_storage(self) -> bool:
+        """True if any open submission waits for `received` or `accepted`."""
+        return bool(self._receive_waiters or self.accept_waiters)
+
     def begin(self, token: int, wait: Wait, body_ids: tuple[BodyId, ...]) -> None:
         """Open a submission. `token` identifies it until its response is sent."""
         count = len(body_ids)

@@ -15,10 +15,6 @@ from tests.unit.node.core import lab as bench
 from tests.unit.node.core.lab import Lab
 
 BLOCKS = 3 * KEPT_BELOW_FINAL
-SWEPT_EVERY = 64
-"""The interval, in blocks, at which `Replica` deletes blocks that it stored before they became
-final.
-"""
 
 
 @pytest.fixture
@@ -47,7 +43,7 @@ def test_the_log_stays_bounded_while_the_ledger_grows(lab: Lab) -> None:
         rows = RECORD.decode(box.store.get(schema.ENGINE) or b"").rows
         assert len(rows) == in_flight <= 2
         pending = list(box.store.scan(schema.PENDING))
-        assert len(pending) <= SWEPT_EVERY + in_flight
+        assert len(pending) <= in_flight
 
 
 def test_who_missed_more_than_the_log_is_brought_up_from_the_certified_ledger(lab: Lab) -> None:

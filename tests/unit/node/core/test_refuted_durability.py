@@ -57,7 +57,7 @@ def test_a_vote_waits_for_the_row_of_a_payment_that_came_a_moment_ago() -> None:
 
 
 def test_the_row_of_a_block_above_the_final_ones_is_never_swept() -> None:
-    """Uncommitted blocks may not all fit in memory. The cleanup that runs every 64 blocks must keep
+    """Uncommitted blocks may not all fit in memory. The cleanup after each final block must keep
     their rows, or a prepared block could be lost on all nodes after a restart.
     """
     lab = Lab()
@@ -67,8 +67,9 @@ def test_the_row_of_a_block_above_the_final_ones_is_never_swept() -> None:
     prepared = BlockData(replace(record.header, height=1_000), record.result, b"")
     dead = BlockData(replace(record.header, height=1), record.result, b"")
     rows = {schema.PENDING + block_of(data).link: BLOCK_DATA.encode(data) for data in (prepared, dead)}  # fmt: skip
+    lab.crash(1)
     lab.box(1).store.write([rows])
-    while core.ledger.height < 65:
-        lab.answer(0, lab.pay())
+    lab.start(1)
+    lab.answer(0, lab.pay())
     assert lab.box(1).store.get(schema.PENDING + block_of(prepared).link) is not None
     assert lab.box(1).store.get(schema.PENDING + block_of(dead).link) is None

@@ -12,8 +12,14 @@ import pytest
 
 from tallystick.network.wire.errors import OperationalError
 from tallystick.node.core.effects import DiskBatch
+from tallystick.node.runtime import disk_writer
 from tallystick.node.runtime.disk_health import DiskHealth
-from tallystick.node.runtime.disk_writer import BATCHES_PER_WRITE_MAX, DiskWriter, GroupCommit
+from tallystick.node.runtime.disk_writer import (
+    BATCHES_PER_WRITE_MAX,
+    DEFERRED_ROWS_MAX,
+    DiskWriter,
+    GroupCommit,
+)
 from tallystick.node.storage.memory_store import MemoryGuard, MemoryStore
 
 
@@ -99,6 +105,46 @@ async def test_what_waits_for_a_slow_disk_is_written_as_one_batch_with_the_lates
     assert disk.story == [*one, *three, "guard synced"]
     assert told.tokens == [1, 2, 3, 4]
     assert disk.store.snapshot() == {b"newest": b"4"}
+
+
+async def test_a_batch_that_nothing_waits_for_is_written_with_the_next_one_or_at_the_stop(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(disk_writer, "DEFER_SECONDS", 60)
+    disk, told = Disk(), Told()
+    disk.gate.set()
+    writer = DiskWriter(disk, Guard(disk.story), guard_sync_s=60)
+    writer.start(told.on_written, told.on_error)
+    writer.hand_over(DiskBatch(1, {b"final": b"1"}, awaited=False))
+    assert not await asyncio.to_thread(disk.entered.wait, 0.05)
+    hand_over(disk, writer, [2])
+    while len(told.tokens) < 2:
+        told.changed.clear()
+        await told.changed.wait()
+    writer.hand_over(DiskBatch(3, {b"final": b"3"}, awaited=False))
+    await writer.stop()
+    assert disk.store.snapshot() == {b"final": b"3", b"newest": b"2"}
+    assert told.tokens == [1, 2, 3]
+
+
+@pytest.mark.parametrize(
+    ("rows", "delay_s", "is_read"),
+    [(1, 0.001, False), (DEFERRED_ROWS_MAX + 1, 60, False), (1, 60, True)],
+)
+async def test_a_batch_that_nothing_waits_for_is_written_alone_if_late_large_or_read(
+    rows: int, delay_s: float, is_read: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(disk_writer, "DEFER_SECONDS", delay_s)
+    disk, told = Disk(), Told()
+    disk.gate.set()
+    writer = DiskWriter(disk, None)
+    writer.start(told.on_written, told.on_error)
+    writer.hand_over(DiskBatch(1, {b"%d" % at: b"v" for at in range(rows)}, awaited=False))
+    if is_read:
+        writer.expedite()
+    await asyncio.wait_for(told.changed.wait(), 30)
+    assert told.tokens == [1]
+    await writer.stop()
 
 
 async def test_a_write_that_lasts_is_known_while_it_does(tmp_path: Path) -> None:
