@@ -157,7 +157,7 @@ _LEVEL_4: Final = replace(
         ("limits", 1),
         ("waiting", 2),
     ),
-    golden="9def02c7a5685deefaad358cb1948b30df9f0f133992a256d976ee9f0659ae51",
+    golden="233cd14a3b6341fea778e7954d48dd2f9a2da70033644ce2b7810185adbf69f6",
     roles=(*_LEVEL_3.roles, "freeze-authority", "limit-author"),
     measures=(1, 2, 3, 4, 5, 6, 7, 8),
     bank_roles=("attester", "limit-author", "settlement-account"),
@@ -169,7 +169,7 @@ _LEVEL_5: Final = replace(
     number=5,
     kinds=(*_LEVEL_4.kinds, (18, "instruction"), (19, "resolve"), (20, "redeem")),
     records=(*_LEVEL_4.records, ("approval", 1), ("deal", 1), ("pending", 1)),
-    golden="0c3bd3494dd055deebb9c9b96add0b9cb0ec1aef391efe3ef8cecd08d37d689c",
+    golden="af6760d24a820286487198a827e315a17b41abe2012b8441b069c079d59c807c",
     instructions=True,
 )
 
@@ -178,7 +178,7 @@ _LEVEL_6: Final = replace(
     number=6,
     kinds=(*_LEVEL_5.kinds, (21, "manage_queue"), (22, "set_calendar"), (23, "extend_day")),
     records=(*_LEVEL_5.records, ("calendar", 1), ("netting", 1), ("queue", 1), ("queues", 1)),
-    golden="5971ec8c8d08f921f0011bf32e5e726d05bdd7c2f243b20a8479ec974da9cde0",
+    golden="f8af13620c26cf133d7449f42a2ff46e7ad616967e571457b9edb576c4240932",
     queues=True,
 )
 

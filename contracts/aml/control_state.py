@@ -1,14 +1,12 @@
 """A block's working copy of one account's or customer's controls record."""
 
 from collections.abc import Callable
-from functools import lru_cache
 from operator import itemgetter
 from typing import Final, TypeAlias
 
 from msgspec import Struct, msgpack
 
 from tallystick.contracts.aml.counters import SLOT_MS, Tally
-from tallystick.contracts.aml.rolling_window import BUCKET_MS
 from tallystick.network.proofs.control_records import (
     CONTROLS_RECORD,
     Flow,
@@ -25,11 +23,6 @@ Flows: TypeAlias = list[Tally | None]
 _Amounts: TypeAlias = tuple[tuple[str, int], ...]
 
 SENT, RECEIVED, HELD, DEFERRED = map(int, Flow)
-
-UNCHECKED_CACHED: Final = 32_768
-"""The number of results of `unchecked_minor_in` that are kept. Each takes at most 700 bytes."""
-UNCHECKED_BYTES_MAX: Final = 384
-"""The size of the largest record whose result is kept."""
 
 
 class ControlState(Struct, array_like=True, tag=1, gc=False):
@@ -131,22 +124,6 @@ decode_state: Final[Callable[[bytes], ControlState]] = msgpack.Decoder(ControlSt
 """Decodes a controls record that this node wrote, or that a certified state root covers."""
 _encode: Final = CONTROLS_RECORD.encode
 _EMPTY: Final = _encode(ControlState())
-
-
-def unchecked_minor_in(stored: bytes, asset: str, time_ms: int) -> int | None:
-    """Return `ControlState.unchecked_minor` of an encoded record.
-
-    Plain payments do not change the record of an account that only reserves funds, so the result
-    is cached. The key is everything that it depends on, so the cache needs no invalidation.
-    """
-    if len(stored) > UNCHECKED_BYTES_MAX:
-        return decode_state(stored).unchecked_minor(asset, time_ms)
-    return _unchecked_in_hour(stored, asset, time_ms // BUCKET_MS)
-
-
-@lru_cache(maxsize=UNCHECKED_CACHED)
-def _unchecked_in_hour(stored: bytes, asset: str, hour: int) -> int | None:
-    return decode_state(stored).unchecked_minor(asset, hour * BUCKET_MS)
 
 
 def start_rings(flows: Flows, flow: int, ring_bits: int, time_ms: int) -> Tally:

@@ -12,7 +12,7 @@ from typing import Protocol, TypeVar
 
 from msgspec import Struct
 
-from tallystick.contracts.aml.control_state import ControlState, decode_state, unchecked_minor_in
+from tallystick.contracts.aml.control_state import RECEIVED, SENT, ControlState, decode_state
 from tallystick.contracts.aml.measures import Source
 from tallystick.contracts.aml.measures.definition import Attempt
 from tallystick.contracts.aml.profile import STOPS_CREDITS, Profile, RowFinding
@@ -211,9 +211,8 @@ class Controls:
         """
         payer = self.profiles[debtor, asset]
         findings: Sequence[RowFinding] = ()
-        sent = Attempt(amount_minor, 1, creditor, digest)
         if payer is not None:
-            verdict = payer.judge(payer.rules.outgoing, sent)
+            verdict = payer.judge(payer.rules.outgoing, Attempt(amount_minor, 1, creditor, digest))
             if payer.flags or verdict.action >= HOLD:
                 return None
             findings = verdict.findings
@@ -221,11 +220,11 @@ class Controls:
         if payee is not None:
             if not payee.receives_freely(Attempt(amount_minor, 1, debtor, digest)):
                 return None
-            payee.count_received(amount_minor, 1)
+            payee.count(RECEIVED, amount_minor, 1)
             if payee.customer is not None:
                 payee.customer.add_holdings(asset, amount_minor)
         if payer is not None:
-            payer.count_sent(sent)
+            payer.count(SENT, amount_minor, 1)
             if payer.customer is not None:
                 payer.customer.add_holdings(asset, -amount_minor)
         return findings
@@ -309,7 +308,7 @@ class Controls:
         self._promise(credit, sign * credit.amount_minor)
         profile = self.profiles[credit.creditor, credit.asset]
         if profile is not None:
-            profile.count_received(sign * credit.amount_minor, sign)
+            profile.count(RECEIVED, sign * credit.amount_minor, sign)
 
     def _promise(self, credit: Credit, change_minor: int) -> None:
         name, asset = credit.creditor, credit.asset
@@ -355,7 +354,7 @@ class Controls:
         if key in self._states:
             return self._states[key].unchecked_minor(asset, self.time_ms)
         stored = self._read(key)
-        return 0 if stored is None else unchecked_minor_in(stored, asset, self.time_ms)
+        return 0 if stored is None else decode_state(stored).unchecked_minor(asset, self.time_ms)
 
     def _profile(self, place: tuple[bytes, str]) -> Profile | None:
         name, asset = place

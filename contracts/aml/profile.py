@@ -11,7 +11,6 @@ from msgspec import Struct
 from tallystick.contracts.aml.control_state import (
     DEFERRED,
     HELD,
-    RECEIVED,
     SENT,
     ControlState,
     Flows,
@@ -70,7 +69,7 @@ class RowVerdict(Struct, gc=False):
 class Profile:
     """One account's controls in one asset during a block. Implements `definition.Inputs`."""
 
-    __slots__ = ("_around", "asset", "bank", "blocked_minor", "customer", "flags", "name", "own", "rules", "scopes")  # fmt: skip
+    __slots__ = ("_around", "_slot", "asset", "bank", "blocked_minor", "customer", "flags", "name", "own", "rules", "scopes")  # fmt: skip
 
     def __init__(
         self,
@@ -83,13 +82,15 @@ class Profile:
     ) -> None:
         """Bind `rules` to the account and asset in `place`: (bank, account id, asset code).
 
-        This brings the counters up to the block's time, and starts those of `rings` that are new.
+        This starts those of `rings` that are new. The counters of sent and received payments
+        advance on first use, because most accounts use one side in a block.
         """
         self._around = around
         self.bank, self.name, self.asset = place
         self.own, self.customer, self.rules = own, customer, rules
         self.flags = self.blocked_minor = 0
         asset, restrictions, time_ms = self.asset, own.restrictions, around.time_ms
+        self._slot = time_ms // SLOT_MS
         self.scopes: tuple[Flows, ...] = (own.flows(asset),)
         """The account's counters, and then its customer's if it has one."""
         if customer is not None:
@@ -99,7 +100,8 @@ class Profile:
             self.flags |= each.flags
             self.blocked_minor += each.amount_minor if each.asset == asset else 0
         for flows in self.scopes:
-            _advance(flows, time_ms)
+            if flows[HELD] or flows[DEFERRED]:
+                _expire_pending(flows, time_ms)
         for scope, flow, ring_bits in rings:
             tally = self.scopes[scope][flow]
             if tally is None or ring_bits & ~tally.ring_bits:
@@ -114,6 +116,8 @@ class Profile:
         flows = self.scopes[rule.scope]
         if not rule.window_s or (tally := flows[rule.flow]) is None:
             return rule.measure.observe(self, rule.row, rule.source is _NETWORK, attempt)
+        if tally.slot < self._slot:
+            tally.advance(self._around.time_ms)
         if rule.counts_payments:
             total = tally.earlier[rule.column] + tally.payments + attempt.legs
         else:
@@ -155,11 +159,13 @@ class Profile:
 
     def receives_freely(self, attempt: Attempt) -> bool:
         """Return whether an incoming payment meets no restriction and triggers no row."""
+        if self.flags:
+            return False
         for rule in self.rules.incoming:
             observed = self.observe(rule, attempt)
             if observed is None or observed > rule.allowed_max:
                 return False
-        return not self.flags
+        return True
 
     def holdings(self, row: LimitRow, attempt: Attempt) -> tuple[int, bool]:
         """See `Inputs.holdings`."""
@@ -179,19 +185,18 @@ class Profile:
 
     # -- Counting ----------------------------------------------------------------------------------
 
-    def count_sent(self, attempt: Attempt) -> None:
-        """Count an outgoing payment that has passed its limits."""
+    def count(self, flow: int, amount_minor: int, payments: int) -> None:
+        """Add to a flow's counters. Negative values take back what was just added."""
         for flows in self.scopes:
-            if (tally := flows[SENT]) is not None:
-                tally.amount_minor += attempt.amount_minor
-                tally.payments += attempt.legs
-
-    def count_received(self, amount_minor: int, payments: int) -> None:
-        """Count an incoming payment. Negative values take back one that was just counted."""
-        for flows in self.scopes:
-            if (tally := flows[RECEIVED]) is not None:
+            if (tally := flows[flow]) is not None:
+                if tally.slot < self._slot:
+                    tally.advance(self._around.time_ms)
                 tally.amount_minor += amount_minor
                 tally.payments += payments
+
+    def count_sent(self, attempt: Attempt) -> None:
+        """Count an outgoing payment that has passed its limits."""
+        self.count(SENT, attempt.amount_minor, attempt.legs)
 
     def count_deferred(self, attempt: Attempt) -> None:
         """Count an outgoing payment that has passed its limits, and is reserved or queued."""
@@ -210,19 +215,13 @@ def _add(tally: Tally, attempt: Attempt) -> None:
     tally.payments += attempt.legs
 
 
-def _advance(flows: Flows, time_ms: int) -> None:
-    """Bring the counters that rows read up to `time_ms`.
+def _expire_pending(flows: Flows, time_ms: int) -> None:
+    """Advance the counter of held payments, and drop it and that of deferred ones once they expire.
 
-    Expired counters of held and deferred payments are dropped, or one authorization would leave a
-    record permanently.
+    Otherwise one authorization would leave a record permanently.
     """
-    sent, received, held, deferred = flows
-    slot = time_ms // SLOT_MS
-    if sent is not None and sent.slot < slot:
-        sent.advance(time_ms)
-    if received is not None and received.slot < slot:
-        received.advance(time_ms)
-    if held is not None and held.slot < slot:
+    held, deferred = flows[HELD], flows[DEFERRED]
+    if held is not None and held.slot < time_ms // SLOT_MS:
         held.advance(time_ms)
         if not any(held.earlier):
             flows[HELD] = None

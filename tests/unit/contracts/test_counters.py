@@ -1,11 +1,10 @@
-"""Tests for the running totals in controls records, and for what is cached about them."""
+"""Tests for the running totals in controls records."""
 
 from copy import deepcopy
 
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from msgspec.structs import replace
 
 from tallystick.contracts.aml.control_state import (
     DEFERRED,
@@ -13,7 +12,6 @@ from tallystick.contracts.aml.control_state import (
     ControlState,
     decode_state,
     start_rings,
-    unchecked_minor_in,
 )
 from tallystick.contracts.aml.counters import SLOT_MS, SPANS, column_of
 from tallystick.network.proofs.control_records import CONTROLS_RECORD, ControlsRecord
@@ -89,25 +87,27 @@ def test_an_account_feeds_a_ring_that_another_account_starts_in_the_same_block()
     )
 
 
-# -- caches --
-
-
-def test_the_cached_total_of_reserved_payments_follows_record_asset_and_time() -> None:
+def test_reserved_payments_count_towards_the_daily_total_for_25_hours() -> None:
     state, time_ms = ControlState(), 100 * HOUR_MS
     tally = start_rings(state.flows("EUR"), DEFERRED, 1 << SPANS[Period.DAY].ring, time_ms)
     tally.amount_minor, tally.payments = 5, 1
-    stored = state.encoded() or b""
-    waits_ms = 0, HOUR_MS, 25 * HOUR_MS - 1, 25 * HOUR_MS, 0
-    assert [unchecked_minor_in(stored, "EUR", time_ms + ms) for ms in waits_ms] == [
-        5,
-        5,
-        5,
-        None,
-        5,
-    ]
-    assert unchecked_minor_in(stored, "JPY", time_ms) == 0
-    linked = replace(state, customer=b"c" * 32).encoded() or b""
-    assert unchecked_minor_in(linked, "EUR", time_ms) is None
+    waits_ms = 0, HOUR_MS, 25 * HOUR_MS - 1, 25 * HOUR_MS
+    assert [state.unchecked_minor("EUR", time_ms + ms) for ms in waits_ms] == [5, 5, 5, None]
+    assert state.unchecked_minor("JPY", time_ms) == 0
+
+
+def test_a_counter_without_a_row_counts_a_payment_in_the_slot_of_its_block() -> None:
+    s = Scenario(4)
+    rows = row("sent_amount", 100, Period.HOUR), row("received_amount", 100, Period.HOUR)
+    s.expect(s.limits(s.compliance, *rows), s.transfer(s.alice, s.bob, 90))
+    s.skip_to(s.now_ms + 2 * HOUR_MS)
+    s.expect(s.limits(s.compliance), s.transfer(s.alice, s.bob, 60))
+    s.expect(
+        s.limits(s.compliance, *rows),
+        (s.transfer(s.alice, s.savings, 41), "DECLINED"),
+        (s.transfer(s.savings, s.bob, 41), "DECLINED"),
+        s.transfer(s.alice, s.bob, 40),
+    )
 
 
 @pytest.mark.parametrize("has_rows", [False, True])
