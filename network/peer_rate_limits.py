@@ -65,14 +65,12 @@ class Bucket:
         """Consume `amount` tokens, and return the milliseconds to wait (0 unless the bucket is in
         debt).
         """
+        tokens, rate = self._tokens, self._rate
         if now_ms > self._at_ms:
-            gained = (now_ms - self._at_ms) * self._rate.per_second / 1_000
-            self._tokens = min(self._rate.burst, self._tokens + gained)
+            tokens = min(rate.burst, tokens + (now_ms - self._at_ms) * rate.per_second / 1_000)
             self._at_ms = now_ms
-        self._tokens -= amount
-        if self._tokens >= 0:
-            return 0
-        return int(-self._tokens * 1_000 / self._rate.per_second) + 1
+        self._tokens = tokens = tokens - amount
+        return 0 if tokens >= 0 else int(-tokens * 1_000 / rate.per_second) + 1
 
 
 class PeerBudget:

@@ -10,7 +10,7 @@ from enum import IntEnum
 from typing import Final
 
 from tallystick.network.wire import bounds
-from tallystick.network.wire.errors import Refused, invariant
+from tallystick.network.wire.errors import Refused, broken
 from tallystick.network.wire.reason_codes import RejectReason
 
 
@@ -43,12 +43,8 @@ def payload_bytes_max(channel: Channel) -> int:
 
 def pack(channel: Channel, payload: bytes) -> bytes:
     """Build a frame. Raises `InvariantError` if the payload exceeds the channel's size limit."""
-    invariant(
-        len(payload) <= _PAYLOAD_BYTES_MAX[channel],
-        "payload exceeds the channel's size limit",
-        channel=channel.name,
-        bytes=len(payload),
-    )
+    if len(payload) > _PAYLOAD_BYTES_MAX[channel]:
+        broken("payload exceeds the channel's size limit", channel=channel.name, bytes=len(payload))
     return _PREFIXES[channel] + payload
 
 
@@ -70,19 +66,13 @@ def unpack(frame: bytes) -> tuple[Channel, bytes]:
 def pack_many(frames: Iterable[bytes]) -> bytes:
     """Join one or more frames into a WebSocket message. Use `fits` to stay within the limits."""
     parts: list[bytes] = []
-    size = 0
     for frame in frames:
-        parts.append(len(frame).to_bytes(4, "big"))
-        parts.append(frame)
-        size += 4 + len(frame)
-    count = len(parts) // 2
-    invariant(
-        1 <= count <= bounds.FRAMES_PER_MESSAGE_MAX,
-        "a message has no frames or too many frames",
-        frames=count,
-    )
-    invariant(size <= bounds.FRAME_BYTES_MAX, "message exceeds the size limit", bytes=size)
-    return b"".join(parts)
+        parts += len(frame).to_bytes(4, "big"), frame
+    if not 1 <= (count := len(parts) // 2) <= bounds.FRAMES_PER_MESSAGE_MAX:
+        broken("a message has no frames or too many frames", frames=count)
+    if len(message := b"".join(parts)) > bounds.FRAME_BYTES_MAX:
+        broken("message exceeds the size limit", bytes=len(message))
+    return message
 
 
 def fits(frames: int, bytes_so_far: int, frame: bytes) -> bool:
