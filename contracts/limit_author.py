@@ -17,6 +17,7 @@ from tallystick.network.proofs.governance_records import (
     ROLE,
     RoleRecord,
 )
+from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.transactions import NO_ACCOUNT, Change, ChangePolicy, ReplaceKeys
 
 
@@ -54,5 +55,5 @@ def _give_notice(
     working: WorkingSet, wish: Change | ChangePolicy | ReplaceKeys, bank: int | None, author: bytes
 ) -> None:
     until_ms = working.time_ms + AUTHOR_NOTICE_MS
-    record = RoleRecord(1, author, until_ms, working.height, wish.account, wish.id)
+    record = RoleRecord(1, AccountId(author), until_ms, working.height, wish.account, wish.id)
     working.written[key_of_role(bank, OUTGOING_AUTHOR)] = ROLE.encode(record)

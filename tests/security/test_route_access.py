@@ -139,7 +139,6 @@ LEDGER_READS = {
     ),
 }
 NODE = {
-    "GET /v1/incoming-findings": allow(SUPERVISORS, 400),  # the request names no block
     **COMMON,
     **LEDGER_READS,
     "POST /v1/transactions": allow(SUBMITTERS - STRANGERS),

@@ -329,7 +329,9 @@ class GovernanceMixin(SubmissionMixin):
         if policy is not None and policy.for_bank:
             owner = f"bank-role/{(await self.balance(AccountId(policy.account))).participant}"
         role = await self._value(f"{owner}/{LIMIT_AUTHOR}", ROLE)
-        outgoing = None if role is None else await self._value(f"{owner}/{OUTGOING_AUTHOR}", ROLE)
+        if role is None:
+            return None
+        outgoing = await self._value(f"{owner}/{OUTGOING_AUTHOR}", ROLE)
         return required_author(role, outgoing, self.checker.time_ms)
 
     async def _has_endorsed(self, endorser: bytes, transaction: Transaction) -> bool:

@@ -87,7 +87,7 @@ def test_a_node_serves_the_log_in_bounded_parts(monkeypatch):
             reader.incoming_batches(height, 0)
 
 
-@pytest.mark.control("AML reporting", "no report on an incoming payment can be withheld unnoticed")
+@pytest.mark.control("AML reports", "no report on an incoming payment can be withheld unnoticed")
 async def test_what_nodes_withhold_or_alter_is_reported_and_fetched_later(database):
     books, now_ms = await filled_books(database, reported().town), 0
     nodes = Nodes("alters", "omits", "pruned")
