@@ -106,6 +106,7 @@ COMMON = HEALTH | {"GET /openapi.json": allow(EVERYONE), "GET /metrics": allow(M
 HIDDEN_FROM_STRANGERS = allow(OWNERS) | allow(STRANGERS, 404)
 OWN_CASE = allow(OWN_OFFICERS) | allow({"other bank"}, 404)
 
+INCOMING = {"GET /v1/incoming-findings": allow(SUPERVISORS, 400)}  # the request names no block
 LEDGER_READS = {
     **rows(
         allow(OWNERS - {"read:accounts"}),
@@ -141,6 +142,7 @@ LEDGER_READS = {
 NODE = {
     **COMMON,
     **LEDGER_READS,
+    **INCOMING,
     "POST /v1/transactions": allow(SUBMITTERS - STRANGERS),
     "POST /v1/accounts/{account}/ids": allow(OWN_BANK | SUPERVISORS),
     **rows(
@@ -338,7 +340,7 @@ PAGES = {
 GATEWAY_USERS = {"gateway", "bank", "gateway's subject"}
 ACCESS: Mapping[str, Mapping[str, Row]] = {
     "node": NODE,
-    "observer": COMMON | rows(allow(SUPERVISORS), *LEDGER_READS),
+    "observer": COMMON | rows(allow(SUPERVISORS), *LEDGER_READS) | INCOMING,
     "books": BOOKS_API | PAGES,
     "web3": {
         **rows(allow(READERS), "POST /", "POST /{token}"),
