@@ -10,18 +10,20 @@ import asyncio
 import time
 from collections.abc import Callable, Sequence
 from http import HTTPStatus
-from typing import Final, Protocol
+from typing import Final, Protocol, TypeAlias
 
 import aiohttp
 import msgspec
 import structlog
+from msgspec.structs import replace
 from prometheus_client import CollectorRegistry, Counter, Histogram
 
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.ids import ParticipantId
+from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.score_request import PATH, Question
 from tallystick.network.wire.transactions import Attest, Subject, Transaction
-from tallystick.network.wire.transactions.codec import TRANSACTION
+from tallystick.network.wire.transactions.codec import TRANSACTION, body_id
 from tallystick.node.api.ports import Submitter
 from tallystick.node.core.effects import Answer
 from tallystick.node.core.events import Wait
@@ -42,6 +44,9 @@ ANSWER_BYTES_MAX: Final = 2**20
 _WORDS_MAX: Final = 200
 _TIMED_OUT: Final = "the request timed out"
 _SECONDS: Final = (0.001, 0.002, 0.003, 0.005, 0.0075, 0.01, 0.015, 0.02, 0.03, 0.04, 0.05)
+
+_Refusals: TypeAlias = dict[bytes, Answer]
+"""The results of the payments that must not be submitted, by encoded payment."""
 
 log = structlog.get_logger("scores")
 
@@ -103,11 +108,11 @@ class ScoredSubmitter:
         )
         self._session: aiohttp.ClientSession | None = None
         self._fault = ""
-        self._gathering: dict[int, tuple[dict[bytes, None], asyncio.Task[None]]] = {}
+        self._gathering: dict[int, tuple[dict[bytes, None], asyncio.Task[_Refusals]]] = {}
         """The batches that have not started yet and their tasks, by time to wait in ms. Payments
         with different times are never batched, so a short one cannot cost another its attestation.
         """
-        self._rounds: set[asyncio.Task[None]] = set()
+        self._rounds: set[asyncio.Task[_Refusals]] = set()
 
     @property
     def has_room(self) -> bool:
@@ -135,9 +140,16 @@ class ScoredSubmitter:
             ]
             await asyncio.wait(rounds)  # a cancelled request leaves the shared tasks running
             timeout_s = max(timeout_s - (time.monotonic() - began_s), min(timeout_s, LEFT_MIN_S))
+            refused = {raw: answer for each in rounds for raw, answer in each.result().items()}
+            if refused:
+                rest = [raw for raw in bodies if raw not in refused]
+                answers = iter(
+                    await self._node.submit(rest, wait, participant, timeout_s) if rest else ()
+                )
+                return tuple(refused[raw] if raw in refused else next(answers) for raw in bodies)
         return await self._node.submit(bodies, wait, participant, timeout_s)
 
-    def _round_with(self, payments: Sequence[bytes], wait_ms: int) -> asyncio.Task[None]:
+    def _round_with(self, payments: Sequence[bytes], wait_ms: int) -> asyncio.Task[_Refusals]:
         """Add payments to the current scoring batch and return its task. Payments that arrive in
         the same event loop iteration share a batch, so batches grow with load.
         """
@@ -156,23 +168,26 @@ class ScoredSubmitter:
         if self._session is not None:
             await self._session.close()
 
-    async def _score(self, payments: dict[bytes, None], wait_ms: int) -> None:
+    async def _score(self, payments: dict[bytes, None], wait_ms: int) -> _Refusals:
         """Fetch and submit scores for `payments`, update the metrics, and log each new reason for
-        missing scores.
+        missing scores. Return the payments that are refused together with their assessments.
         """
         if wait_ms in self._gathering and self._gathering[wait_ms][0] is payments:
             del self._gathering[wait_ms]
         try:
             said, missed = await self._collect(list(payments), wait_ms)
-            scored, fault = await self._ordered(said)
+            answers, fault = await self._ordered(said)
+            scored = sum(each.state == "final" for each in answers)
+            refused = _too_early(list(payments), said, answers)
             fault = fault or missed
         except Exception as error:  # noqa: BLE001  # whatever it is, it must not reach the payment
-            scored, fault = 0, str(error) or _TIMED_OUT
+            scored, fault, refused = 0, str(error) or _TIMED_OUT, {}
         self._scored.inc(scored)
         self._missing.inc(len(payments) - scored)
         if fault and fault != self._fault:
             log.warning("no scores", service=self._url, why=fault)
         self._fault = fault
+        return refused
 
     async def _collect(self, payments: list[bytes], wait_ms: int) -> tuple[list[bytes], str]:
         """Return the service's attestations, and the reason if a request failed.
@@ -198,20 +213,20 @@ class ScoredSubmitter:
         finally:
             self._waited.observe(time.monotonic() - began_s)
 
-    async def _ordered(self, said: Sequence[bytes]) -> tuple[int, str]:
-        """Submit the fraud service's signed scores to the ledger. Return how many became final, and
-        the reason for the first failure.
+    async def _ordered(self, said: Sequence[bytes]) -> tuple[Sequence[Answer], str]:
+        """Submit the fraud service's signed scores to the ledger. Return their results, and the
+        reason for the first failure.
         """
         # These bypass the per-bank submission check, so accept only authorized attestations.
         for each in map(TRANSACTION.decode, said):
             if fault := self._attestation_fault(each):
-                return 0, fault
+                return (), fault
         answers = await self._node.submit(said, Wait.FINAL, None, ORDERED_S) if said else ()
         others = [each.reason for each in answers if each.state != "final"]
         if not others:
-            return len(answers), ""
+            return answers, ""
         why = f"refused: {others[0].code}" if others[0] else f"not ordered within {ORDERED_S:g} s"
-        return len(answers) - len(others), f"a signed score was {why}"
+        return answers, f"a signed score was {why}"
 
     def _attestation_fault(self, said: Transaction) -> str:
         """Return why the ledger would not accept a transaction of the service, or nothing."""
@@ -238,6 +253,29 @@ class ScoredSubmitter:
             words = answer[:_WORDS_MAX].decode(errors="replace")
             raise OperationalError(f"the fraud service responded with {response.status}: {words}")
         return msgspec.msgpack.decode(answer, type=list[bytes])
+
+
+def _too_early(
+    payments: Sequence[bytes], said: Sequence[bytes], answers: Sequence[Answer]
+) -> _Refusals:
+    """Return the payments with the same deadline as an attestation that was refused because its
+    deadline is too far in the future.
+
+    Such a deadline can come within range a moment later. A payer who timed a submission for that
+    moment would otherwise have the payment ordered without its assessment.
+    """
+    by_deadline = {
+        TRANSACTION.decode(raw).valid_until_ms: answer
+        for raw, answer in zip(said, answers, strict=False)  # no answers if nothing was submitted
+        if answer.reason is RejectReason.TOO_FAR_DEADLINE
+    }
+    if not by_deadline:
+        return {}
+    return {
+        raw: replace(answer, body_id=body_id(raw))
+        for raw in payments
+        if (answer := by_deadline.get(TRANSACTION.decode(raw).valid_until_ms)) is not None
+    }
 
 
 def scored_submitter(

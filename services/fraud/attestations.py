@@ -4,14 +4,16 @@ the payment.
 An attestation names the payment by its digest, so it is not valid for any other payment. It holds
 a score, or from protocol level 4 an assessment: the score, whether screening found a hit, and
 whether a monitoring rule holds the payment. It never holds a name, a list entry or a rule. Repeated
-requests for a payment return the same bytes until the attestation expires, unless its screening
-result has changed.
+requests for a payment return the same bytes for five minutes, unless its screening result has
+changed.
 """
 
 from hashlib import sha256
+from secrets import token_bytes
 from typing import Final, NamedTuple
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from tallystick.common.bounded_cache import BoundedCache
 from tallystick.network.wire.digest import ZERO
@@ -30,9 +32,11 @@ from tallystick.wallet.core.hold_builder import attest
 from tallystick.wallet.core.tx_builder import Terms
 
 SCORE_VALIDITY_MS: Final = 300_000
-"""How long a score is valid. A short lifetime prevents obtaining a score in the morning for a
-payment made at night.
+"""How long a score is valid, and how long an assessment is reused. A short time prevents obtaining
+a score in the morning for a payment made at night.
 """
+SALT_BYTES: Final = 16
+"""The length of the random part of an assessment's basis."""
 REMEMBERED_MAX: Final = 50_000
 """Maximum number of recent attestations that are cached."""
 
@@ -45,12 +49,15 @@ class PaymentResults(NamedTuple):
     scored: ScoredPayment | None
     screened: ScreeningResult | None
     is_held: bool | None
+    valid_until_ms: int
+    """The payment's deadline."""
 
 
 class _CachedAttestation(Struct, gc=False):
     digest: TxDigest
     raw: bytes
     until_ms: int
+    """The end of its reuse. An assessment can stay valid on the ledger for longer."""
     scored: ScoredPayment | None
     assessed: PaymentResults | None
 
@@ -112,13 +119,18 @@ class ScoreAttester:
         """
         asked, value = scored.payment, scored.score
         draft = self._draft(payment, Subject.SCORE, value, scored.model.digest, asked.time_ms)
-        return self._sign(asked.payer, draft, scored)
+        return self._sign(asked.payer, draft, asked.time_ms, scored)
 
     def attest_assessment(self, results: PaymentResults, now_ms: int) -> bytes:
         """Sign a payment's assessment, and return it as an encoded attestation transaction.
 
-        Its basis is the model's digest. If the payment was screened, it is the SHA-256 of that
-        digest followed by the digest of the lists.
+        The assessment has the payment's deadline. The ledger accepts only one per payment, so a
+        payer could avoid one that expired earlier by delaying the payment. The deadline must not
+        depend on the results, because a state proof can show that the assessment still exists.
+
+        The first half of the basis is that of the model's digest or, if the payment was screened,
+        of the SHA-256 of that digest followed by the digest of the lists. The second half is
+        random, so that a payer cannot test guesses of the results against a hash in a proof.
         """
         scored, screened = results.scored, results.screened
         value = Assessment(
@@ -129,8 +141,10 @@ class ScoreAttester:
         basis = ZERO if scored is None else scored.model.digest
         if screened is not None:
             basis = sha256(basis + screened.lists).digest()
+        basis = basis[:-SALT_BYTES] + token_bytes(SALT_BYTES)
         draft = self._draft(results.digest, Subject.ASSESSMENT, value, basis, now_ms)
-        return self._sign(results.payer, draft, scored, results)
+        draft = replace(draft, valid_until_ms=results.valid_until_ms)
+        return self._sign(results.payer, draft, now_ms, scored, results)
 
     def _draft(
         self, payment: TxDigest, subject: Subject, value: int, basis: bytes, now_ms: int
@@ -150,10 +164,13 @@ class ScoreAttester:
         self,
         payer: bytes,
         draft: Attest,
+        now_ms: int,
         scored: ScoredPayment | None,
         assessed: PaymentResults | None = None,
     ) -> bytes:
         raw = encode(signed_by(draft, self._digester.digest(draft), self._signer))
-        cached = _CachedAttestation(TxDigest(draft.id), raw, draft.valid_until_ms, scored, assessed)
+        cached = _CachedAttestation(
+            TxDigest(draft.id), raw, now_ms + self.lasts_ms, scored, assessed
+        )
         self._said.put((payer, id_end(draft.id)), cached)
         return raw

@@ -177,7 +177,8 @@ class ScoreRequestHandler:
             payer, scored = payments[digest].account, scores.get(digest)
             if screened is not None:
                 verdict = digest in held if known[payer].bank in self._monitor.active else None
-                results = PaymentResults(digest, payer, scored, screened.get(digest), verdict)
+                until_ms, result = payments[digest].valid_until_ms, screened.get(digest)
+                results = PaymentResults(digest, payer, scored, result, verdict, until_ms)
                 if (scored, results.screened, verdict) != (None, None, None):
                     found.append(self._statements.attest_assessment(results, now_ms))
             elif scored is not None:

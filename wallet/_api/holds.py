@@ -381,10 +381,11 @@ class HoldsMixin(InstructionsMixin):
             subject: The kind of attestation.
             value: The attested value, such as a score in basis points.
             basis: The hash of the source of the attested value, such as the fraud model that
-                produced a score.
-            valid_for_s: The number of seconds after which the transaction expires if it has not
-                been included in a block. The default validity is 600 seconds, or the network's
-                maximum validity if that is lower.
+                produced a score. Replace 16 of its bytes with random ones, or the payer can work
+                out the value from a state proof.
+            valid_for_s: The number of seconds for which the attestation is valid. It cannot be
+                renewed, so it should last until the payment's deadline. The default is slightly
+                less than the network's maximum validity.
             timeout_s: The maximum time to wait, in seconds. By default the call waits until the
                 transaction is final or has provably expired.
 

@@ -1,5 +1,7 @@
 """Tests that the node requests an assessment for every payment whose limit rows need one."""
 
+from collections.abc import Sequence
+
 import msgspec
 import pytest
 from aiohttp import web
@@ -7,14 +9,16 @@ from aiohttp.test_utils import TestServer
 from msgspec.structs import replace
 
 from tallystick.network.wire.digest import ZERO
+from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.score_request import PATH, Question
 from tallystick.network.wire.transactions import NO_ACCOUNT, NewRole, Payment, Subject, Transfer
-from tallystick.network.wire.transactions.codec import encode
+from tallystick.network.wire.transactions.codec import body_id, decode, encode
 from tallystick.network.wire.transactions.controls import LimitRow, LimitSet
 from tallystick.node.api import assessment_rules
 from tallystick.node.api.assessment_rules import ScoredPayments
 from tallystick.node.api.dependencies import Network
 from tallystick.node.api.fraud_client import BATCH_MAX, ScoredSubmitter
+from tallystick.node.core.effects import Answer
 from tallystick.node.core.events import Wait
 from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.storage.memory_store import MemoryStore
@@ -76,3 +80,42 @@ async def test_a_large_submission_is_assessed_in_parts_by_an_authorized_service(
         await submitter.close()
     assert asked[1:] == [(True, BATCH_MAX), (True, 1)]
     assert node.given[1:] == [([said] * len(bodies), None), (bodies, BANK)]
+
+
+async def test_a_payment_that_was_too_early_for_its_assessment_is_not_ordered_without_it() -> None:
+    """The payment's deadline comes within range just after its assessment was refused."""
+    lab, app = Controlled(), web.Application()
+    lab.set_rows(SCREENING)
+    lab.set_policy(roles=(NewRole("attester", lab.root(BANK), 0, ZERO),))
+    far_ms = lab.now_ms + lab.genesis.parameters.max_validity_ms + 1
+    bodies = [transfer(lab), lab.instruction(valid_until_ms=far_ms), transfer(lab, "EUR")]
+    draft = replace(SCORE, account=lab.root(BANK), subject=int(Subject.ASSESSMENT))
+    said = [encode(replace(draft, valid_until_ms=decode(raw).valid_until_ms)) for raw in bodies[:2]]
+
+    class Boundary(Node):
+        async def submit(self, raws: Sequence[bytes], *rest) -> tuple[Answer, ...]:
+            await super().submit(raws, *rest)
+            return tuple(
+                Answer("refused", body_id(raw), RejectReason.TOO_FAR_DEADLINE, "Check the clock.")
+                if raw == said[1]
+                else Answer("final", body_id(raw))
+                for raw in raws
+            )
+
+    async def assess(request: web.Request) -> web.Response:
+        question = msgspec.msgpack.decode(await request.read(), type=Question)
+        found = [said[bodies.index(raw)] for raw in question.payments]
+        return web.Response(body=msgspec.msgpack.encode(found))
+
+    app.router.add_post(PATH, assess)
+    async with TestServer(app) as server:
+        url, node = str(server.make_url("/")), Boundary()
+        submitter = ScoredSubmitter(node, url, rules_of(lab), lambda: 0, node.registry)
+        answers = await submitter.submit(bodies, Wait.FINAL, BANK, 1.0)
+        alone = await submitter.submit(bodies[1:2], Wait.FINAL, BANK, 1.0)
+        await submitter.close()
+    assert node.given == [(said, None), (bodies[::2], BANK), (said[1:], None)]
+    assert [each.body_id for each in answers] == [*map(body_id, bodies)]
+    assert [each.state for each in answers] == ["final", "refused", "final"]
+    assert alone == answers[1:2]
+    assert (alone[0].reason, alone[0].detail) == (RejectReason.TOO_FAR_DEADLINE, "Check the clock.")

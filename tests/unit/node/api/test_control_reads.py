@@ -1,6 +1,7 @@
 """Tests who may read limit rows, restrictions and instructions, on a real ledger."""
 
 import json
+from hashlib import sha256
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -13,6 +14,7 @@ from yarl import URL
 from tallystick.contracts import id_reserved_ms
 from tallystick.network.proofs import control_records
 from tallystick.network.proofs.control_proofs import check_controls, controls_from_bytes
+from tallystick.network.proofs.pending_records import pending_key
 from tallystick.network.proofs.state_records import key_of, shown_key
 from tallystick.network.proofs.verifier import Verifier
 from tallystick.network.wire.errors import Refused
@@ -176,6 +178,16 @@ async def test_a_payee_sees_what_awaits_it_but_no_review_and_no_rejection(api: A
     query = {"of": shop.hex(), "request": "6e" * 32, "counterparty": lab.customer.hex()}
     assert await api.readers("deal", **query) == {"shop", "shop's bank", "supervisor"}
     assert (await api.get("deal", "shop", **query))["value"] is not None
+
+
+async def test_a_state_proof_confirms_a_hold_to_a_payee_who_knows_the_id(api: Api) -> None:
+    """Shows the limit that docs/concepts/privacy.md describes."""
+    lab = api.lab
+    lab.restrict(RestrictionFlag.REVIEW)
+    held = lab.outcome(lab.instruction(options=int(InstructionOption.MAY_HOLD)))
+    names = (f"asset/X{number:02}" for number in range(100))
+    seen = "".join([(await api.get("record", "shop", name=n))["state"]["bucket"] for n in names])
+    assert sha256(pending_key(BANK, lab.customer, held.id)).hexdigest() in seen
 
 
 async def test_an_id_that_a_pending_record_holds_is_never_reported_as_unused(

@@ -1,5 +1,6 @@
 """The service's one attestation per payment, as the ledger enforces it at protocol level 4."""
 
+from hashlib import sha256
 from types import SimpleNamespace
 
 import pytest
@@ -29,7 +30,7 @@ from tallystick.network.wire.transactions.instructions import Leg
 from tallystick.services.books.database import open_database
 from tallystick.services.books.store.screening_hits import confirm_hit
 from tallystick.services.fraud import score_requests
-from tallystick.services.fraud.attestations import ScoreAttester
+from tallystick.services.fraud.attestations import SCORE_VALIDITY_MS, ScoreAttester
 from tallystick.services.fraud.monitoring.monitor import FEATURE_VERSION, RuleMonitor
 from tallystick.services.fraud.scorer import PaymentScorer
 from tallystick.wallet.keys.signers import LocalSigner
@@ -174,6 +175,33 @@ async def test_a_repeated_request_does_not_get_the_result_of_an_earlier_list(it)
     await it.bank.publish(VARNIK, replace(VARNIK, id="8", name="QUILL, Marta"))
     second, outcome = await it.submit(raw)
     assert (second, outcome.status) == (first._replace(screening_hit=True), Status.REJECTED)
+
+
+async def test_a_payer_cannot_wait_for_a_hit_to_expire(it):
+    town = it.town
+    raws = [town.pays(it.payer, each, 1_00) for each in (it.listed, it.other)]
+    attestations = await it.handler.scores(raws, town.now_ms, assess=True)
+    town.seal(*attestations)
+    town.now_ms += 2 * SCORE_VALIDITY_MS
+    assert [each.status for each in town.seal(*raws)] == [Status.REJECTED, Status.SETTLED]
+    # A state proof shows how long an attestation exists, so that must not depend on the result.
+    deadlines = [TRANSACTION.decode(each).valid_until_ms for each in (*attestations, *raws)]
+    assert deadlines[:2] == deadlines[2:]
+
+
+async def test_an_unordered_assessment_is_not_reused_much_later(it):
+    raw = it.town.pays(it.payer, it.other, 1_00)
+    first = await it.handler.scores([raw], it.town.now_ms, assess=True)
+    assert await it.handler.scores([raw], it.town.now_ms + SCORE_VALIDITY_MS, assess=True) != first
+
+
+async def test_the_basis_identifies_the_model_and_lists_but_cannot_be_guessed(it):
+    raws = [it.town.pays(it.payer, it.listed, 1_00) for _ in range(2)]
+    attestations = await it.handler.scores(raws, it.town.now_ms, assess=True)
+    one, other = (TRANSACTION.decode(each).basis for each in attestations)
+    sources = sha256(strict().digest + it.bank.screener.lists[ALDER].digest).digest()
+    assert one[:16] == other[:16] == sources[:16]
+    assert len({one[16:], other[16:], sources[16:]}) == 3
 
 
 async def test_a_monitoring_rule_holds_a_payment(it):
