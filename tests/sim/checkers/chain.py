@@ -9,10 +9,12 @@ I8).
   (account, id) pair settles once while it is reserved.
 """
 
+from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import NamedTuple, Protocol
 
+from tallystick.network.proofs.control_records import CONTROLS_RECORD, CUSTOMER
 from tallystick.network.proofs.queue_records import QUEUED_ASSETS_KEY
 from tallystick.network.proofs.receipts import OUTCOME, Cause, Outcome, Outcome2, Status
 from tallystick.network.wire.bounds import TIME_MS_MAX
@@ -364,6 +366,8 @@ class Chain:
             return
         if self.scores is not None:
             self.scores.stored(name, ledger)
+        if self.controls is not None and before < ledger.height:
+            self._customer_totals_agree(name, ledger)
         for height in range(before + 1, ledger.height + 1):
             for account, code in self._touched[height]:
                 content = ledger.account(account)
@@ -373,6 +377,19 @@ class Chain:
                     "I7",
                     f"{name} shows another balance than the payments make at {height}",
                 )
+
+    def _customer_totals_agree(self, name: str, ledger: Ledger) -> None:
+        """Compare each customer's running total with the model's available and reserved funds."""
+        for row, _ in ledger.store.scan(schema.RECORD + CUSTOMER):
+            customer = CONTROLS_RECORD.decode(ledger.state.record(row[len(schema.RECORD) :]))
+            funds = Counter[str]()
+            for (account, code), amount in self.model.balances.items():
+                funds[code] += amount * (account in customer.members)
+            for digest, payment in self.model.waiting.items():
+                if payment.account in customer.members and digest not in self.model.queued:
+                    for each in movements_of(payment):
+                        funds[each.asset] += each.amount_minor
+            hold(dict(customer.holdings) == +funds, "I7", f"{name} has a wrong total for a customer")  # fmt: skip
 
 
 def _link_above(ledger: Ledger, height: int) -> bytes:
