@@ -20,3 +20,5 @@ class Question(Struct, frozen=True):
     """Whether to attest a complete assessment (`Subject.ASSESSMENT`) of every kind of payment,
     instead of only the score of a `Payment`. A node sets it from protocol level 4.
     """
+    required: tuple[int, ...] = ()
+    """The indexes of the payments that the ledger holds or rejects without an assessment."""

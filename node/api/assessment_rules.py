@@ -11,6 +11,7 @@ from typing import Final, TypeAlias
 
 from tallystick.contracts.aml.active_limits import active_rules
 from tallystick.contracts.aml.measures import Source
+from tallystick.contracts.aml.rule_outcome import HOLD
 from tallystick.contracts.aml.rule_sets import policy_of
 from tallystick.network.proofs.control_records import (
     CONTROLS_FROM_KEY,
@@ -24,12 +25,14 @@ from tallystick.network.proofs.governance_records import (
     ROLE,
     RULES_KEY,
     SERVICES,
+    ScoreRule,
     role_key,
 )
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import ParticipantId
 from tallystick.network.wire.transactions import NO_ACCOUNT, Instruction, Payment, Subject, Transfer
 from tallystick.network.wire.transactions.codec import NUMBER_OF, TRANSACTION, begins_with
+from tallystick.network.wire.transactions.controls import LimitRow
 from tallystick.node.api.ports import AccountView, Ledger
 
 _Outgoing: TypeAlias = Transfer | Payment | Instruction
@@ -46,7 +49,7 @@ class ScoredPayments:
     def __init__(self, reader: Callable[[], Ledger], digest: Callable[[_Outgoing], bytes]) -> None:
         self._reader, self._digest = reader, digest
         self._height = 0  # genesis requires no scores
-        self._within_ms: dict[tuple[str, int], int] = {}
+        self._scored: dict[tuple[str, int], ScoreRule] = {}
 
     def wanted(self, bodies: Sequence[bytes], bank: ParticipantId | None) -> dict[bytes, int]:
         """Return the payments that need an attestation, each with the time to wait for it in ms.
@@ -62,12 +65,25 @@ class ScoredPayments:
             payer = reader.account(payment.account)
             if payer is None or bank not in (None, payer.participant):
                 continue
-            waits_ms = [*_row_waits_ms(reader, payment, payer)] if has_rows else []
-            if isinstance(payment, Payment):
-                waits_ms.append(scored.get((payment.asset, payer.tier), 0))
+            waits_ms = [each.wait_ms for each in _attested_rows(reader, payment, payer)]
+            if isinstance(payment, Payment) and (rule := scored.get((payment.asset, payer.tier))):
+                waits_ms.append(rule.within_ms)
             if any(waits_ms) and _has_payer_keys(payment, payer) and self._is_open(payment, reader):
                 wanted[raw] = max(waits_ms)
         return wanted
+
+    def required(self, payments: Sequence[bytes]) -> tuple[int, ...]:
+        """Return the indexes of the payments that are held or rejected without an assessment."""
+        reader, found = self._reader(), set[bytes]()
+        scored = self._score_rules(reader)
+        for raw, payment in _payments_in(payments, _ASSESSED):
+            if (payer := reader.account(payment.account)) is None:
+                continue
+            rule = scored.get((payment.asset, payer.tier)) if isinstance(payment, Payment) else None
+            rows = _attested_rows(reader, payment, payer)
+            if (rule and rule.none_waits) or any(each.if_missing >= HOLD for each in rows):
+                found.add(raw)
+        return tuple(at for at, raw in enumerate(payments) if raw in found)
 
     def assesses(self) -> bool:
         """Return whether the ledger accepts assessments, which it does from protocol level 4."""
@@ -104,15 +120,13 @@ class ScoredPayments:
         taken = reader.locate(payment.account, payment.id)
         return taken is None or taken.digest != self._digest(payment)
 
-    def _score_rules(self, reader: Ledger) -> Mapping[tuple[str, int], int]:
-        """Return rule R28's time to wait in ms, for each asset and tier that has the rule."""
+    def _score_rules(self, reader: Ledger) -> Mapping[tuple[str, int], ScoreRule]:
+        """Return rule R28's settings, for each asset and tier that has the rule."""
         if reader.height != self._height:
             active = active_rules(reader.record(RULES_KEY), reader.height + 1)
             self._height = reader.height
-            self._within_ms = {
-                key: each.score.rule.within_ms for key, each in active.items() if each.score
-            }
-        return self._within_ms
+            self._scored = {key: each.score.rule for key, each in active.items() if each.score}
+        return self._scored
 
 
 def _payments_in(bodies: Sequence[bytes], kinds: Sequence[int]) -> list[tuple[bytes, _Outgoing]]:
@@ -126,14 +140,16 @@ def _payments_in(bodies: Sequence[bytes], kinds: Sequence[int]) -> list[tuple[by
     return found
 
 
-def _row_waits_ms(reader: Ledger, payment: _Outgoing, payer: AccountView) -> Iterator[int]:
-    """Yield `wait_ms` of each attested row that applies to an asset that the sender pays."""
+def _attested_rows(reader: Ledger, payment: _Outgoing, payer: AccountView) -> Iterator[LimitRow]:
+    """Yield each attested row that applies to an asset that the sender pays."""
+    if not reader.may_need_assessments:
+        return
     value = reader.record(controls_key(payment.account, payer.seed))
     own = {} if value is None else dict(CONTROLS_RECORD.decode_own(value).limits)
     for asset in payment.totals() if isinstance(payment, Instruction) else (payment.asset,):
         records = (reader.record(policy_key(bank, asset)) for bank in (None, payer.participant))
         rules = policy_of(*records).tiers[payer.tier].extended(Source.ACCOUNT, own.get(asset)).rules
-        yield from (each.row.wait_ms for each in rules if each.measure.attested)
+        yield from (each.row for each in rules if each.measure.attested)
 
 
 def _has_payer_keys(payment: _Outgoing, payer: AccountView) -> bool:

@@ -61,6 +61,9 @@ class Rules(Protocol):
         `bank` is None if the client may act for any bank.
         """
 
+    def required(self, payments: Sequence[bytes]) -> tuple[int, ...]:
+        """Return the indexes of the payments that are held or rejected without an assessment."""
+
     def speaker(self) -> bytes | None:
         """Return the id of the account that is authorized to sign fraud scores, or None if there is
         none.
@@ -206,7 +209,8 @@ class ScoredSubmitter:
 
     async def _said(self, payments: list[bytes], wait_ms: int, assess: bool) -> list[bytes]:
         """Fetch signed attestations from the fraud service within `wait_ms`."""
-        question, began_s = Question(self._now_ms(), payments, assess), time.monotonic()
+        required = self._rules.required(payments) if assess else ()
+        question, began_s = Question(self._now_ms(), payments, assess, required), time.monotonic()
         try:
             async with asyncio.timeout(wait_ms / 1000):
                 return (await self._asked(msgspec.msgpack.encode(question)))[: len(payments)]

@@ -50,7 +50,7 @@ class PaymentResults(NamedTuple):
     screened: ScreeningResult | None
     is_held: bool | None
     valid_until_ms: int
-    """The payment's deadline."""
+    """The assessment's deadline."""
 
 
 class _CachedAttestation(Struct, gc=False):
@@ -124,9 +124,8 @@ class ScoreAttester:
     def attest_assessment(self, results: PaymentResults, now_ms: int) -> bytes:
         """Sign a payment's assessment, and return it as an encoded attestation transaction.
 
-        The assessment has the payment's deadline. The ledger accepts only one per payment, so a
-        payer could avoid one that expired earlier by delaying the payment. The deadline must not
-        depend on the results, because a state proof can show that the assessment still exists.
+        Its deadline must not depend on the results, because a state proof can show that the
+        assessment still exists.
 
         The first half of the basis is that of the model's digest or, if the payment was screened,
         of the SHA-256 of that digest followed by the digest of the lists. The second half is
@@ -169,8 +168,7 @@ class ScoreAttester:
         assessed: PaymentResults | None = None,
     ) -> bytes:
         raw = encode(signed_by(draft, self._digester.digest(draft), self._signer))
-        cached = _CachedAttestation(
-            TxDigest(draft.id), raw, now_ms + self.lasts_ms, scored, assessed
-        )
+        until_ms = min(now_ms + self.lasts_ms, draft.valid_until_ms)
+        cached = _CachedAttestation(TxDigest(draft.id), raw, until_ms, scored, assessed)
         self._said.put((payer, id_end(draft.id)), cached)
         return raw

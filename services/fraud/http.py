@@ -53,7 +53,9 @@ class FraudHttpServer(HealthServer):
             return web.json_response({"error": why}, status=503)
         try:
             asked = _QUESTION.decode(await request.read())
-            said = await self._answers.scores(asked.payments, asked.now_ms, asked.assess)
+            said = await self._answers.scores(
+                asked.payments, asked.now_ms, asked.assess, asked.required
+            )
         except (msgspec.DecodeError, Refused) as error:
             return web.json_response({"error": str(error)}, status=400)
         except OperationalError as error:

@@ -5,7 +5,7 @@ clock is never read. The HTTP endpoint is in `services.fraud.http`.
 """
 
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Container, Mapping, Sequence
 from typing import Final, TypeAlias
 
 import structlog
@@ -81,12 +81,18 @@ class ScoreRequestHandler:
         self._ahead.ordered(payment)
         return self._statements.signed(payment) if payment.went.is_new else None
 
-    async def scores(self, raws: Sequence[bytes], now_ms: int, assess: bool = False) -> list[bytes]:
+    async def scores(
+        self,
+        raws: Sequence[bytes],
+        now_ms: int,
+        assess: bool = False,
+        required: Collection[int] = (),
+    ) -> list[bytes]:
         """Return signed attestations for as many of these payments as the time budget allows.
 
         With `assess`, each is an assessment, and otherwise a score. Payments whose payer is not yet
         in the books database are skipped. So are payments with an invalid signature, which would
-        otherwise affect the scores of the payer's later payments.
+        otherwise affect the scores of the payer's later payments. `required` is as in `Question`.
         """
         ends_s = time.monotonic() + ANSWER_S
         payments: list[tuple[bytes, _Outgoing]] = [
@@ -100,16 +106,19 @@ class ScoreRequestHandler:
         if unknown := {each for each in accounts if each not in known}:
             known |= await self._books.ask(payers, unknown)
         found: list[bytes] = []
+        required_raws = {raws[at] for at in required if 0 <= at < len(raws)}
         for at in range(0, len(payments), SCORING_BATCH_SIZE):
-            genuine = {
-                checked.digest: each
+            verified = [
+                (checked, each)
                 for raw, each in payments[at : at + SCORING_BATCH_SIZE]
                 if each.account in known
                 and not known[each.account].is_foreign
                 and isinstance(checked := self._checker.check(raw), CheckedBody)
-            }
+            ]
+            genuine = {body.digest: each for body, each in verified}
+            needed = {body.digest for body, _ in verified if body.raw in required_raws}
             screened = await self._screen(genuine, known, now_ms, ends_s) if assess else None
-            found += self._attest(genuine, known, now_ms, screened)
+            found += self._attest(genuine, known, now_ms, screened, needed)
             if time.monotonic() > ends_s:
                 break
         return found
@@ -143,10 +152,15 @@ class ScoreRequestHandler:
         known: Mapping[bytes, Payer],
         now_ms: int,
         screened: Mapping[bytes, ScreeningResult] | None,
+        required: Container[TxDigest],
     ) -> list[bytes]:
         """Score the payments and sign their assessments, or only scores if `screened` is None.
 
         A payment with several legs gets the highest of their scores, and is held if any leg is.
+
+        The ledger accepts one assessment per payment, and a payer can delay a payment after it was
+        assessed. A `required` assessment therefore expires soon, which stops the delayed payment.
+        Any other lasts until the payment's deadline, or the payer could wait for a hit to expire.
         """
         memory, now_ms = self._watch.memory, self._ledger_time_ms(now_ms)
         self._watch.settings.advance(memory.position)
@@ -178,6 +192,8 @@ class ScoreRequestHandler:
             if screened is not None:
                 verdict = digest in held if known[payer].bank in self._monitor.active else None
                 until_ms, result = payments[digest].valid_until_ms, screened.get(digest)
+                if digest in required:
+                    until_ms = min(until_ms, now_ms + self._statements.lasts_ms)
                 results = PaymentResults(digest, payer, scored, result, verdict, until_ms)
                 if (scored, results.screened, verdict) != (None, None, None):
                     found.append(self._statements.attest_assessment(results, now_ms))

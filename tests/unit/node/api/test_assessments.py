@@ -8,6 +8,7 @@ from aiohttp import web
 from aiohttp.test_utils import TestServer
 from msgspec.structs import replace
 
+from tallystick.network.proofs.governance_records import ScoreRule
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.score_request import PATH, Question
@@ -22,7 +23,9 @@ from tallystick.node.core.effects import Answer
 from tallystick.node.core.events import Wait
 from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.storage.memory_store import MemoryStore
+from tests.unit.contracts.test_scores import Scoring
 from tests.unit.node.api.test_fraud_client import SCORE, Node
+from tests.unit.node.api.test_fraud_client import rules_of as scoring_rules_of
 from tests.unit.node.core.controlled import SHOP, Controlled
 from tests.unit.node.core.waiting import BANK, KEY
 from tests.unit.node.maintenance.stage import stored
@@ -57,6 +60,20 @@ def test_every_kind_waits_for_the_longest_of_its_rows(monkeypatch: pytest.Monkey
     assert rules.wanted(kinds, SHOP) == {}
 
 
+def test_an_assessment_is_required_if_a_missing_one_stops_the_payment() -> None:
+    lab = Controlled()
+    bodies, rules = [transfer(lab, "EUR"), transfer(lab), lab.instruction()], rules_of(lab)
+    for if_missing, required in enumerate([(), (), (1, 2), (1, 2)]):
+        lab.set_rows(SCORING, replace(SCREENING, if_missing=if_missing))
+        assert rules.required(bodies) == required
+
+
+@pytest.mark.parametrize("none_waits", [True, False])
+def test_an_assessment_is_required_if_an_unscored_payment_is_held(none_waits: bool) -> None:
+    at = Scoring(ScoreRule(7_000, none_waits=none_waits))
+    assert scoring_rules_of(at).required([encode(at.payment())]) == (0,) * none_waits
+
+
 async def test_a_large_submission_is_assessed_in_parts_by_an_authorized_service() -> None:
     lab, node, app = Controlled(), Node(), web.Application()
     lab.set_rows(SCREENING)
@@ -65,7 +82,7 @@ async def test_a_large_submission_is_assessed_in_parts_by_an_authorized_service(
 
     async def assess(request: web.Request) -> web.Response:
         question = msgspec.msgpack.decode(await request.read(), type=Question)
-        asked.append((question.assess, len(question.payments)))
+        asked.append((question.assess, question.required))
         return web.Response(body=msgspec.msgpack.encode([said] * len(question.payments)))
 
     app.router.add_post(PATH, assess)
@@ -78,7 +95,7 @@ async def test_a_large_submission_is_assessed_in_parts_by_an_authorized_service(
         lab.set_policy(roles=(NewRole("attester", lab.root(BANK), 0, ZERO),))
         await submitter.submit(bodies, Wait.FINAL, BANK, 1.0)
         await submitter.close()
-    assert asked[1:] == [(True, BATCH_MAX), (True, 1)]
+    assert asked[1:] == [(True, tuple(range(BATCH_MAX))), (True, (0,))]
     assert node.given[1:] == [([said] * len(bodies), None), (bodies, BANK)]
 
 

@@ -189,6 +189,31 @@ async def test_a_payer_cannot_wait_for_a_hit_to_expire(it):
     assert deadlines[:2] == deadlines[2:]
 
 
+@pytest.mark.parametrize("is_required", [True, False])
+async def test_a_clean_assessment_cannot_be_saved_for_later_if_it_is_required(it, is_required):
+    """The payer replaces their key, so that the assessed payment does not use up its id."""
+    town, new_key = it.town, 999
+    row = LimitRow(SCREENING.number, 0, False, 0, REJECT, if_missing=REJECT)
+    sets = (LimitSet("USD", 0, it.payer.account, (row,), ZERO),)
+    fields = {"limits": (), "tiers": (), "assets": (), "roles": (), "limit_sets": sets}
+    change = signed(town, ChangePolicy, town.root(ALDER), for_bank=True, **fields)
+    assert town.seal(change)[0].status == Status.SETTLED
+    raws = [town.pays(it.payer, each, 1_00) for each in (it.other, it.listed)]
+    required = (0, 1, 7) if is_required else ()
+    attestations = await it.handler.scores(raws, town.now_ms, True, required)
+    assert len({TRANSACTION.decode(each).valid_until_ms for each in attestations}) == 1
+    town.seal(*attestations)
+    rekeyed, first = town.seal(town.replaces_keys(it.payer, new_key), raws[0])
+    assert (rekeyed.status, first.reason) == (Status.SETTLED, RejectReason.WRONG_KEYS.number)
+    town.now_ms += 2 * SCORE_VALIDITY_MS
+    await it.bank.name(it.other, "Oskel Varnik")
+    again = town.purse.sign(replace(TRANSACTION.decode(raws[0]), witnesses=()), new_key)
+    (later,) = await it.handler.scores([again], town.now_ms, True, required)
+    assert Assessment.of(TRANSACTION.decode(later).value).screening_hit
+    assert town.seal(later)[0].reason == RejectReason.ID_TAKEN.number
+    assert town.seal(again)[0].status == (Status.REJECTED if is_required else Status.SETTLED)
+
+
 async def test_an_unordered_assessment_is_not_reused_much_later(it):
     raw = it.town.pays(it.payer, it.other, 1_00)
     first = await it.handler.scores([raw], it.town.now_ms, assess=True)
