@@ -18,6 +18,7 @@ from tallystick.network.proofs.control_records import CONTROLS_RECORD, CUSTOMER
 from tallystick.network.proofs.queue_records import QUEUED_ASSETS_KEY
 from tallystick.network.proofs.receipts import OUTCOME, Cause, Outcome, Outcome2, Status
 from tallystick.network.wire.bounds import TIME_MS_MAX
+from tallystick.network.wire.errors import present
 from tallystick.network.wire.genesis import Parameters
 from tallystick.network.wire.ids import BodyId
 from tallystick.network.wire.reason_codes import BY_NUMBER
@@ -381,7 +382,8 @@ class Chain:
     def _customer_totals_agree(self, name: str, ledger: Ledger) -> None:
         """Compare each customer's running total with the model's available and reserved funds."""
         for row, _ in ledger.store.scan(schema.RECORD + CUSTOMER):
-            customer = CONTROLS_RECORD.decode(ledger.state.record(row[len(schema.RECORD) :]))
+            stored = ledger.state.record(row[len(schema.RECORD) :])
+            customer = CONTROLS_RECORD.decode(present(stored, "a stored customer has no record"))
             funds = Counter[str]()
             for (account, code), amount in self.model.balances.items():
                 funds[code] += amount * (account in customer.members)
