@@ -384,8 +384,9 @@ class HoldsMixin(InstructionsMixin):
                 produced a score. Replace 16 of its bytes with random ones, or the payer can work
                 out the value from a state proof.
             valid_for_s: The number of seconds for which the attestation is valid. It cannot be
-                renewed, so it should last until the payment's deadline. The default is slightly
-                less than the network's maximum validity.
+                renewed. Use a few minutes if a missing attestation stops the payment, and
+                otherwise let it last until the payment's deadline. The default is slightly less
+                than the network's maximum validity.
             timeout_s: The maximum time to wait, in seconds. By default the call waits until the
                 transaction is final or has provably expired.
 
