@@ -9,7 +9,7 @@ import pytest
 from tallystick.network.wire.errors import OperationalError
 from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.maintenance.replay.snapshot_keeper import SnapshotKeeper, SnapshotPolicy
-from tallystick.node.maintenance.replay.state_snapshots import StoredState, snapshots_in
+from tallystick.node.maintenance.replay.state_snapshots import SEGMENT, StoredState, snapshots_in
 from tallystick.node.storage.leveldb import LevelStore
 from tests.unit.node.maintenance.stage import grown, stored
 
@@ -31,7 +31,7 @@ async def test_a_snapshot_is_the_state_of_the_last_block(ledger: Ledger, tmp_pat
     assert await keeper(ledger, tmp_path).write() == ledger.blocks.header
     (snapshot,), state = snapshots_in(tmp_path), StoredState("ledger", ledger.height, ledger.store)
     assert snapshot.head() == state.head()
-    assert set().union(*snapshot.rows()) == set().union(*state.rows())
+    assert set().union(*snapshot.rows()) == set().union(*map(SEGMENT.decode, state.chunks()))
     assert list(tmp_path.iterdir()) == [snapshot.path]
 
 
