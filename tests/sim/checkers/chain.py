@@ -368,7 +368,7 @@ class Chain:
         if self.scores is not None:
             self.scores.stored(name, ledger)
         if self.controls is not None and before < ledger.height:
-            self._customer_totals_agree(name, ledger)
+            self._customer_totals_agree(name, ledger, self.controls)
         for height in range(before + 1, ledger.height + 1):
             for account, code in self._touched[height]:
                 content = ledger.account(account)
@@ -379,7 +379,7 @@ class Chain:
                     f"{name} shows another balance than the payments make at {height}",
                 )
 
-    def _customer_totals_agree(self, name: str, ledger: Ledger) -> None:
+    def _customer_totals_agree(self, name: str, ledger: Ledger, controls: Controls) -> None:
         """Compare each customer's running total with the model's available and reserved funds."""
         for row, _ in ledger.store.scan(schema.RECORD + CUSTOMER):
             stored = ledger.state.record(row[len(schema.RECORD) :])
@@ -388,7 +388,8 @@ class Chain:
             for (account, code), amount in self.model.balances.items():
                 funds[code] += amount * (account in customer.members)
             for digest, payment in self.model.waiting.items():
-                if payment.account in customer.members and digest not in self.model.queued:
+                is_counted = digest not in self.model.queued and digest not in controls.held_earlier
+                if is_counted and payment.account in customer.members:
                     for each in movements_of(payment):
                         funds[each.asset] += each.amount_minor
             hold(dict(customer.holdings) == +funds, "I7", f"{name} has a wrong total for a customer")  # fmt: skip

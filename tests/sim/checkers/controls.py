@@ -18,6 +18,7 @@ from tallystick.network.wire.transactions import (
     Issue,
     LinkCustomer,
     OpenAccount,
+    RaiseLevel,
     Redeem,
     Restrict,
     Seize,
@@ -45,6 +46,10 @@ class Controls:
     """Maps (bank or empty, holder, asset) to a limit set and what each account sent under it."""
     deals: set[tuple[bytes, int]] = field(default_factory=set)
     """The name and deadline of each settled deal."""
+    is_active: bool = False
+    """Whether the network has reached level 4."""
+    held_earlier: set[bytes] = field(default_factory=set)
+    """The digests of payments that were held before level 4, which no balance cap counts."""
     seen: Counter[str] = field(default_factory=Counter)
     """How often each kind of transaction had each outcome."""
 
@@ -55,6 +60,8 @@ class Controls:
             settled, later = outcome.status == Status.SETTLED, outcome.cause != Cause.TRANSACTION
             code = BY_NUMBER[outcome.reason].code if outcome.reason else "SETTLED"
             self.seen[f"{type(sent).__name__} {'ends ' * later}{code}"] += 1
+            if not (self.is_active or outcome.final):
+                self.held_earlier.add(outcome.digest)
             if not later and (settled or not outcome.final):
                 self._within_limits(sent)
             # A later outcome was decided at some point of the block, so its position says nothing.
@@ -101,6 +108,8 @@ class Controls:
         bank = self.banks.get(sent.account, sent.account)
         if isinstance(sent, OpenAccount):
             self.banks[outcome.opened] = bank
+        elif isinstance(sent, RaiseLevel):
+            self.is_active = sent.level >= 4
         elif isinstance(sent, LinkCustomer):
             self.customers |= dict.fromkeys(sent.holders, bank + sent.customer)
         elif isinstance(sent, Restrict):
