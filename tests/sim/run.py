@@ -141,7 +141,7 @@ class Play:
         plan, kind = self.plan, settling_of(self.plan.seed)
         levels = kind.first_level(plan.seed) + 1, kind.last_level + 1
         self.raising = RaisingInSteps(self.world, self.clients, self.purse, *levels)
-        self.world.chain.controls = controls = Controls()
+        self.world.chain.controls = controls = Controls(is_active=kind.first_level(plan.seed) >= 4)
         self.world.chain.queues = Queues(controls)
         self.clients.waiting = kind(
             self.world, holds, Random(f"settling/{plan.engine}/{plan.seed}")
