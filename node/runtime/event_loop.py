@@ -266,7 +266,7 @@ class Driver(Generic[ReaderT_co, StatusT_co]):
 
     @property
     def reader(self) -> ReaderT_co:
-        """Read-only access to the certified ledger. A block that is read is written at once."""
+        """Read-only access to the certified ledger. Reading starts any delayed write."""
         self._writer.expedite()
         return self._replica.reader
 

@@ -7,7 +7,7 @@ A block can be pruned when both of these conditions hold:
 
 A pending payment never delays pruning. An instruction is found through its state record. A held
 `Payment` is found only through its id's row, and normally ends long before that row is pruned.
-After an outage it may not, so the pruner carries it over in a row of its own (`schema.CARRIED`).
+After an outage it may not, so the pruner copies it to a separate row (`schema.CARRIED`).
 
 The block is deleted together with its used-id rows, leaving the pruning boundary
 (`node.core.ledger.pruning_boundary`) and the state. An expiry window's entries are deleted once all
