@@ -83,6 +83,16 @@ class Level(Struct, array_like=True, frozen=True):
     """Whether a pending or recently ended instruction keeps its id in use."""
     queues: bool = False
     """Whether banks' payments can be queued, and netting runs at the end of each block."""
+    independent_approvals: bool = False
+    """Whether two approvals must come from two people that only the appointing account chose."""
+    binding_orders: bool = False
+    """Whether the network's screening, limits and legal orders also bind a bank's own decisions."""
+    binding_business_day: bool = False
+    """Whether every interbank payment of a settlement account obeys the close and the queue."""
+    netting: int = 1
+    """The version of the netting pass and of the close (see `tallystick.contracts.queues`)."""
+    cost: int = 1
+    """The version of the execution cost schedule."""
 
 
 _FIRST_KINDS: Final = (
@@ -182,6 +192,17 @@ _LEVEL_6: Final = replace(
     queues=True,
 )
 
+_LEVEL_7: Final = replace(
+    _LEVEL_6,
+    number=7,
+    golden="f6748a54e236adc57d1731ea72cdb9558f4f8fac086092b171db152f6bb868c6",
+    independent_approvals=True,
+    binding_orders=True,
+    binding_business_day=True,
+    netting=2,
+    cost=2,
+)
+
 LEVELS: Final = {
     each.number: each
     for each in (
@@ -222,6 +243,7 @@ LEVELS: Final = {
         _LEVEL_4,
         _LEVEL_5,
         _LEVEL_6,
+        _LEVEL_7,
     )
 }
 """All protocol levels that this release supports, by number."""

@@ -64,6 +64,7 @@ LEVEL_FEATURES: Final[Mapping[int, tuple[str, ...]]] = {
         "an asset can have a business day with cut-offs, which apply only to such payments",
         "upgrade gateways and the books service first; apps that only pay are not affected",
     ),
+    7: ("stricter rules for dual approval, legal orders, netting and the cost of a block",),
 }
 """User-facing descriptions of what each protocol level adds."""
 

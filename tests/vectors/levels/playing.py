@@ -360,6 +360,12 @@ PLAYS = {
     4: (*_LEVEL_3, *controls.SCENES),
     5: (*_LEVEL_3, *controls.SCENES, *instructions.SCENES, instructions.queue_options),
     6: (*_LEVEL_3, *controls.SCENES, *instructions.SCENES, *queues.SCENES),
+    7: (
+        *_LEVEL_3,
+        *controls.SCENES,
+        *instructions.SCENES,
+        *queues.SCENES,
+    ),
 }
 """Maps each protocol level to the scenarios in its golden history."""
 
