@@ -8,6 +8,8 @@ import sys
 from dataclasses import dataclass
 from pathlib import Path
 
+from tallystick.common.child_processes import tallystick_command
+
 CHECK_SECONDS_MAX = 600.0
 """Timeout for the check. For a stopped node, it copies the newest ledger files and opens the
 ledger.
@@ -29,7 +31,7 @@ def check_as(uid: int, gid: int, config: Path, program: str = sys.executable) ->
     """Run `tallystick node check` on `config` as the given user and group. Only root can specify
     another user.
     """
-    command = [program, "-m", "tallystick", "node", "check", "--json", "--config", str(config)]
+    command = tallystick_command("node", "check", "--json", "--config", str(config), python=program)
     try:
         done = subprocess.run(  # noqa: S603  # our own program
             command, user=uid, group=gid, extra_groups=(), cwd="/", capture_output=True, text=True, check=False, timeout=CHECK_SECONDS_MAX

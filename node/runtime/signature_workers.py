@@ -22,6 +22,7 @@ from typing import Protocol
 
 import structlog
 
+from tallystick.common.child_processes import spawn_context
 from tallystick.network.wire.errors import OperationalError, present
 from tallystick.network.wire.ids import BodyId
 from tallystick.network.wire.keys import verify_spend
@@ -237,7 +238,7 @@ def process_verifiers(make_checker: Callable[[], Checker], processes: int) -> Po
     _bounded(processes)
     executor = ProcessPoolExecutor(
         processes,
-        mp_context=multiprocessing.get_context("spawn"),
+        mp_context=spawn_context(),
         initializer=_begin_process,
         initargs=(make_checker,),
     )

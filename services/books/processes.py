@@ -7,7 +7,6 @@ restarts it if it exits, and stops it on shutdown.
 
 import asyncio
 import os
-import sys
 import time
 from collections.abc import Callable
 from contextlib import suppress
@@ -19,6 +18,7 @@ import structlog
 
 from tallystick.common.address import HostPort
 from tallystick.common.background_tasks import in_background
+from tallystick.common.child_processes import tallystick_command
 from tallystick.server.process.log_setup import LOG, configure_logging
 from tallystick.server.process.supervisor import (
     Component,
@@ -208,10 +208,12 @@ class FollowerProcess:
             began = time.monotonic()
             # The follower exits when its standard input closes, so it never outlives this process.
             self._process = await asyncio.create_subprocess_exec(
-                sys.executable, "-m", "tallystick", "books", "follow", "--with-input",
-                "--config", str(self._source),
-                stdin=asyncio.subprocess.PIPE, stdout=asyncio.subprocess.DEVNULL,
-            )  # fmt: skip
+                *tallystick_command(
+                    "books", "follow", "--with-input", "--config", str(self._source)
+                ),
+                stdin=asyncio.subprocess.PIPE,
+                stdout=asyncio.subprocess.DEVNULL,
+            )
             code = await self._process.wait()
             lasted_s = time.monotonic() - began
             pause_s = PAUSE_S if lasted_s > PAUSE_S_MAX else min(PAUSE_S_MAX, 2 * pause_s)

@@ -12,6 +12,7 @@ from concurrent.futures.process import BrokenProcessPool
 from contextlib import asynccontextmanager
 from typing import Any, Final, Protocol
 
+from tallystick.common.child_processes import spawn_context
 from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.network.proofs.quorum_certificates import Verify
 from tallystick.network.wire.errors import OperationalError, present
@@ -142,7 +143,7 @@ class LocalProcess:
     lost: tuple[type[BaseException], ...] = (BrokenProcessPool,)
 
     def __init__(self, genesis: bytes, check_vote: Verify, folder: str) -> None:
-        context = multiprocessing.get_context("spawn")
+        context = spawn_context()
         self._pool = ProcessPoolExecutor(1, context, _begin, (genesis, check_vote, folder))
 
     def submit(self, method: str, *arguments: object) -> Future[Any]:

@@ -3,13 +3,13 @@ can be slow.
 """
 
 import asyncio
-import sys
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
 import structlog
 
+from tallystick.common.child_processes import tallystick_command
 from tallystick.network.wire.errors import OperationalError
 from tallystick.services.books.database import Database
 from tallystick.services.books.historical_proofs.jobs import pending_proof_jobs
@@ -41,9 +41,10 @@ async def run_proof_jobs(source: Path, database: Database) -> None:
 
 async def _prove(source: Path) -> int:
     process = await asyncio.create_subprocess_exec(
-        sys.executable, "-m", "tallystick", "books", "prove", "--config", str(source),
-        stdin=asyncio.subprocess.DEVNULL, stdout=asyncio.subprocess.DEVNULL,
-    )  # fmt: skip
+        *tallystick_command("books", "prove", "--config", str(source)),
+        stdin=asyncio.subprocess.DEVNULL,
+        stdout=asyncio.subprocess.DEVNULL,
+    )
     try:
         return await process.wait()
     finally:

@@ -1,0 +1,54 @@
+"""Starts Python child processes that do not import from the current folder.
+
+`python -m` and `python -c` put the current folder first on the import path. A file there that is
+named like a library would then run with the service's keys and tokens.
+"""
+
+import os
+import sys
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager
+from multiprocessing import resource_tracker
+from multiprocessing.context import SpawnContext, SpawnProcess
+from typing import Final
+
+_SAFE_PATH: Final = "PYTHONSAFEPATH"
+_environment_lock: Final = threading.Lock()
+
+
+def tallystick_command(*arguments: str, python: str = sys.executable) -> list[str]:
+    """Return the command line that runs `tallystick` with these arguments."""
+    return [python, "-P", "-m", "tallystick", *arguments]
+
+
+def spawn_context() -> SpawnContext:
+    """Return a `multiprocessing` context whose processes start as with `python -P`."""
+    with _safe_path_environment():
+        resource_tracker.ensure_running()  # also a Python child process
+    return _SafePathContext()
+
+
+@contextmanager
+def _safe_path_environment() -> Iterator[None]:
+    """Set the variable that equals `-P`, because `multiprocessing` accepts no interpreter flags."""
+    with _environment_lock:
+        previous = os.environ.get(_SAFE_PATH)
+        os.environ[_SAFE_PATH] = "1"
+        try:
+            yield
+        finally:
+            if previous is None:
+                del os.environ[_SAFE_PATH]
+            else:
+                os.environ[_SAFE_PATH] = previous
+
+
+class _SafePathProcess(SpawnProcess):
+    def start(self) -> None:
+        with _safe_path_environment():
+            super().start()
+
+
+class _SafePathContext(SpawnContext):
+    Process = _SafePathProcess

@@ -1,0 +1,32 @@
+"""Child processes never import files from the folder in which their parent was started."""
+
+import os
+import subprocess
+from concurrent.futures import ProcessPoolExecutor
+
+import pytest
+
+from tallystick.common.child_processes import spawn_context, tallystick_command
+
+
+@pytest.fixture
+def marker(tmp_path, monkeypatch):
+    """Enter a folder with modules named like libraries. Return the file that they create."""
+    for module in ("pickle", "typer"):
+        (tmp_path / f"{module}.py").write_text("open('executed', 'w').close()\n")
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.delenv("PYTHONSAFEPATH", raising=False)
+    return tmp_path / "executed"
+
+
+@pytest.mark.slow
+def test_tallystick_command_ignores_current_folder(marker):
+    subprocess.run(tallystick_command("--version"), capture_output=True, check=True)
+    assert not marker.exists()
+
+
+def test_spawned_worker_ignores_current_folder(marker):
+    with ProcessPoolExecutor(1, spawn_context()) as pool:
+        assert pool.submit(abs, -3).result() == 3
+    assert not marker.exists()
+    assert "PYTHONSAFEPATH" not in os.environ
