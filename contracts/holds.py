@@ -23,6 +23,7 @@ from tallystick.contracts.authorization import meets_threshold
 from tallystick.contracts.clearance import deliver, is_debit_stopped
 from tallystick.contracts.expiry_index import schedule, unschedule
 from tallystick.contracts.outcomes import Decision, held, interim, rejected
+from tallystick.contracts.queues.interbank import find_pending_stop_reason
 from tallystick.contracts.reviewers import approve_release, may_decide
 from tallystick.contracts.state import (
     Account,
@@ -135,6 +136,8 @@ def decide(working: WorkingSet, wish: Decide, sender: Account) -> Decision:
     if isinstance(result, FirstApproval):
         working.written[key] = WAITING_RECORD.encode(replace(record, let_go=(result,)))
     elif result is None:
+        if stop_reason := find_pending_stop_reason(working, payment):
+            return rejected(stop_reason)
         _end(working, key, record, Cause.RELEASED)
     return result if isinstance(result, Decision) else outcomes.SETTLED
 

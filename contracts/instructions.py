@@ -16,7 +16,7 @@ from tallystick.contracts.aml.rule_outcome import HOLD
 from tallystick.contracts.clearance import Clearance, clear_debit, debit_now, deliver
 from tallystick.contracts.deadlines import settle_by_passed
 from tallystick.contracts.outcomes import Decision, interim, rejected
-from tallystick.contracts.queues import admission
+from tallystick.contracts.queues import admission, interbank
 from tallystick.contracts.state import Account, WorkingSet
 from tallystick.network.proofs.aml_findings import FINDINGS_MAX
 from tallystick.network.proofs.pending_records import PendingState
@@ -36,6 +36,8 @@ def instruct(working: WorkingSet, wish: Instruction, debtor: Account) -> Decisio
     fault = _party_fault(working, wish)
     if fault is None and is_timed:
         fault = admission.timing_fault(working, wish)
+    if fault is None:
+        fault = interbank.find_entry_stop_reason(working, wish)
     if fault is None and wish.counterparty is not None:
         fault = deals.commit_fault(working, wish)
     if fault is not None:
@@ -108,8 +110,11 @@ def _proceed(
     first = deals.first_side(working, wish) if is_deal else None
     if is_deal and first is None:
         return _reserve(working, wish, debtor, attempts, PendingState.COUNTERPARTY)
-    if first is not None and pending.is_stopped(working, first, first.instruction.own_amounts):
-        return outcomes.DECLINED
+    if first is not None:
+        if reason := interbank.find_pending_stop_reason(working, first.instruction):
+            return rejected(reason)
+        if pending.is_stopped(working, first, first.instruction.own_amounts):
+            return outcomes.DECLINED
     digest = working.taken[wish.account + wish.id]
     if not working.controls.admit(pending.credits_of(wish.legs), digest):
         return outcomes.DECLINED

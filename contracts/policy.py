@@ -55,6 +55,7 @@ def change_policy(working: WorkingSet, wish: ChangePolicy, sender: Account) -> D
         for role in wish.roles:
             given = RoleRecord(1, role.holder, 0, *signed)
             working.written[bank_role_key(bank, role.role)] = ROLE.encode(given)
+        working.queues.stopped.clear()
     for each in wish.limit_sets:
         stored = StoredLimitSet(each.rows, working.height, working.time_ms, wish.account, wish.id)
         _write_set(working, bank, each, stored)

@@ -14,6 +14,7 @@ from tallystick.network.proofs.business_calendar import (
     CALENDAR_RECORD,
     NO_CALENDAR,
     CalendarRecord,
+    Phase,
     calendar_key,
 )
 from tallystick.network.proofs.queue_records import (
@@ -117,6 +118,10 @@ class QueueBook:
         self._added: Counter[bytes] = Counter()
         self.calendars: dict[str, CalendarRecord] = {}
         """The calendars that this block has changed, by asset code."""
+        self.stopped: dict[tuple[int, str], frozenset[bytes]] = {}
+        """By bank and asset, the accounts that `queues.interbank` may stop. This is a cache: clear
+        it when a calendar or a bank's role changes.
+        """
 
     def entries(self, bank: int, asset: str) -> tuple[QueueEntry, ...]:
         """Return a queue's payments, front first."""
@@ -137,7 +142,16 @@ class QueueBook:
     def edit(self, bank: int, asset: str) -> BankQueue:
         """Return a queue that the caller changes."""
         self.changed.setdefault(asset, set()).add(bank)
+        self.stopped.pop((bank, asset), None)
         return self.view(bank, asset)
+
+    def blocks(self, bank: int, asset: str, debtor: bytes, priority: int) -> bool:
+        """Return `BankQueue.blocks`, without opening a queue that has only normal payments."""
+        if (bank, asset) not in self._opened:
+            value = self._read(queue_key(bank, asset))
+            if value is None or not _has_ordered_payments(value):
+                return False
+        return self.view(bank, asset).blocks(debtor, priority)
 
     def has_room(self, bank: int, asset: str, debtor: bytes) -> bool:
         """Return whether an account of the bank can queue one more payment."""
@@ -171,6 +185,19 @@ class QueueBook:
         """Return an asset's calendar, or `NO_CALENDAR`."""
         return self.calendars.get(asset) or _calendar_in(self._read(calendar_key(asset)))
 
+    def is_closing(self, asset: str) -> bool:
+        """Return whether payments that were due before the latest close are still queued."""
+        close_ms = self.calendar(asset).last_close_ms(self._time_ms)
+        value = self._read(netting_key(asset)) if close_ms else None
+        debtors = () if value is None else netting_record_in(value).debtors
+        return any(row.oldest_ms < close_ms for row in debtors)
+
+    def phase(self, asset: str) -> Phase:
+        """Return the phase of the business day. No day opens until the previous one has ended."""
+        if self.is_closing(asset):
+            return Phase.CLOSED
+        return self.calendar(asset).phase_at(self._time_ms)
+
     def debtors(self, bank: int, asset: str) -> list[QueuedDebtor]:
         """Summarize a queue by account."""
         entries, now_ms, rows = self.entries(bank, asset), self._time_ms, []
@@ -187,6 +214,11 @@ class QueueBook:
 def netting_record_in(value: bytes) -> NettingRecord:
     """Decode an asset's netting schedule, which most blocks leave unchanged."""
     return NETTING_RECORD.decode_own(value)
+
+
+@lru_cache(maxsize=2 * bounds.ASSETS_MAX)
+def _has_ordered_payments(queue_record: bytes) -> bool:
+    return QUEUE_RECORD.decode_own(queue_record).entries[0].priority != Priority.NORMAL
 
 
 @lru_cache(maxsize=2 * bounds.ASSETS_MAX)

@@ -12,6 +12,7 @@ from tallystick.contracts.aml.controls import Credit
 from tallystick.contracts.authorization import meets_threshold
 from tallystick.contracts.outcomes import Decision, rejected
 from tallystick.contracts.pending import Pending
+from tallystick.contracts.queues.interbank import find_pending_stop_reason
 from tallystick.contracts.reviewers import approve_release, is_same_customer, may_decide
 from tallystick.contracts.state import Account, WorkingSet, decode_record
 from tallystick.network.proofs.hold_records import FirstApproval
@@ -107,6 +108,8 @@ def _capture(working: WorkingSet, wish: Resolve, found: Pending) -> Decision:
     (leg,) = found.instruction.legs
     if wish.amount_minor > leg.amount_minor:
         return rejected(RejectReason.CAPTURE_TOO_LARGE)
+    if stop_reason := find_pending_stop_reason(working, found.instruction):
+        return rejected(stop_reason)
     moved, credit = (
         (wish.amount_minor,),
         Credit(leg.debtor, leg.creditor, leg.asset, wish.amount_minor),
@@ -138,6 +141,8 @@ def _release(
     if isinstance(result, FirstApproval):
         working.written[key] = APPROVAL_RECORD.encode(ApprovalRecord(1, result))
         return outcomes.SETTLED
+    if stop_reason := find_pending_stop_reason(working, instruction):
+        return rejected(stop_reason)
     moved, due = instruction.own_amounts, pending.credits_of(instruction.legs)
     if not meets_threshold(payer, instruction.witnesses):
         pending.reject(working, found, Cause.RELEASED, RejectReason.KEYS_REPLACED)

@@ -1,9 +1,9 @@
 """The contracts that move funds between accounts.
 
 This is the hot path: a full block has about 2,000 payments. The checks run in this order: deadline,
-asset and creditor, AML rules, balance. The deadline comes first so that a late payment is always
-reported as expired. The AML rules precede the balance check so that the receipt contains their
-findings even if funds are insufficient. Held payments are handled in
+asset and creditor, business day and queue, AML rules, balance. The deadline comes first so that a
+late payment is always reported as expired. The AML rules precede the balance check so that the
+receipt contains their findings even if funds are insufficient. Held payments are handled in
 `tallystick.contracts.holds`, and limit rows in `tallystick.contracts.clearance`.
 """
 
@@ -22,6 +22,7 @@ from tallystick.contracts.deadlines import settle_by_passed
 from tallystick.contracts.fraud_score import apply_fraud_score
 from tallystick.contracts.holds import hold, hold_for_review
 from tallystick.contracts.outcomes import Decision, rejected
+from tallystick.contracts.queues.interbank import find_plain_stop_reason
 from tallystick.contracts.state import Account, WorkingSet
 from tallystick.network.proofs.expiry_windows import TOOK_ID
 from tallystick.network.proofs.receipts import Status
@@ -57,6 +58,11 @@ def pay(working: WorkingSet, transaction: Transfer | Payment, debtor: Account) -
     creditor = working.accounts[transaction.creditor]
     if creditor is None:
         return outcomes.UNKNOWN_CREDITOR
+    if working.level.binding_business_day and debtor.participant != creditor.participant:
+        stopped = working.queues.stopped.get((debtor.participant, code))
+        may_be_stopped = stopped is None or name in stopped
+        if may_be_stopped and (stop_reason := find_plain_stop_reason(working, transaction)):
+            return rejected(stop_reason)
 
     hour, is_checked = working.hour, False
     window = debtor.window(code) or Window(hour, 0, 0)

@@ -1,7 +1,7 @@
 """Decides whether a bank's payment meets its cut-off, and whether it settles or is queued.
 
-Only a bank's settlement accounts queue and are subject to cut-offs, and only for instructions that
-ask for it. Every other payment settles around the clock.
+Only a bank's settlement accounts queue, and only for instructions that ask for it. `interbank`
+applies the business day and the queue to their other payments.
 """
 
 from hashlib import sha256
@@ -51,10 +51,13 @@ def reason_to_queue(
         return None
     if wish.earliest_ms > working.time_ms:
         return RejectReason.AWAITING_EARLIEST_TIME
+    asset = wish.legs[0].asset
+    if working.level.binding_business_day and working.queues.is_closing(asset):
+        return RejectReason.AWAITING_EARLIEST_TIME
     if not funded:
         return RejectReason.INSUFFICIENT_FUNDS
-    queue = working.queues.view(debtor.participant, wish.legs[0].asset)
-    return RejectReason.BEHIND_IN_QUEUE if queue.blocks(wish.account, wish.priority) else None
+    is_behind = working.queues.blocks(debtor.participant, asset, wish.account, wish.priority)
+    return RejectReason.BEHIND_IN_QUEUE if is_behind else None
 
 
 def enqueue(

@@ -78,5 +78,6 @@ def _store(
         return rejected(RejectReason.CALENDAR_CONFLICT)
     signed = replace(calendar, height=working.height, account=wish.account, id=wish.id)
     working.queues.calendars[wish.asset] = signed
+    working.queues.stopped.clear()
     working.written[calendar_key(wish.asset)] = CALENDAR_RECORD.encode(signed)
     return outcomes.SETTLED

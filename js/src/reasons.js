@@ -117,6 +117,7 @@ const TABLE = [
   [248n, "AWAITING_EARLIEST_TIME", true, "The payment is queued until its earliest settlement time."],
   [249n, "BEHIND_IN_QUEUE", true, "The payment is queued behind an urgent or high-priority payment of the same account."],
   [250n, "NOT_A_SETTLEMENT_ACCOUNT", true, "Only a bank's root account or settlement account can send a payment with an earliest time."],
+  [270n, "BLOCKED_BY_QUEUE", true, "The paying account has an urgent or high payment queued ahead."],
 ];
 
 /** Files write the reasons from this number on as numbers, so that earlier releases can read them. */

@@ -486,6 +486,9 @@ class RejectReason(ReasonFields):
         "NOT_A_SETTLEMENT_ACCOUNT",
         "Only a bank's root account or settlement account can send a payment with an earliest time.",
     )
+    BLOCKED_BY_QUEUE = outcome(
+        270, "BLOCKED_BY_QUEUE", "The paying account has an urgent or high payment queued ahead."
+    )
 
 
 BY_NUMBER = {reason.number: reason for reason in RejectReason}

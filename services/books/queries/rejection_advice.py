@@ -373,6 +373,10 @@ _ADVICE: Final[Mapping[RejectReason, Advice]] = MappingProxyType(
             "Only a bank's own account can schedule a payment",
             "Send the payment without an earliest time, with a new id.",
         ),
+        RejectReason.BLOCKED_BY_QUEUE: Advice(
+            "A more urgent payment is queued",
+            f"Fund or cancel the queued payment, {_AGAIN}",
+        ),
     }
 )
 

@@ -6,6 +6,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from tallystick.contracts.aml.rule_outcome import HOLD
+from tallystick.contracts.state import level_of
 from tallystick.network.proofs.business_calendar import (
     CALENDAR_RECORD,
     NO_CALENDAR,
@@ -202,7 +203,8 @@ def business_day(play: Play) -> None:
     s.skip_to(first.close_ms + HOUR_MS)
     s.expect(s.issue(s.alice, LARGE), (s.queue(s.alice, s.bob, 1), "BUSINESS_DAY_CLOSED"))
     assert s.ends(funded, left, tomorrow) == ["SETTLED", "UNSETTLED_AT_CLOSE", None]
-    s.expect(s.transfer(s.alice, s.bob, 1))
+    is_binding = level_of(play.ledger).binding_business_day
+    s.expect((s.transfer(s.alice, s.bob, 1), "NOT_PERMITTED" if is_binding else "SETTLED"))
     s.skip_to(second.open_ms)
     s.expect(s.calendar(issuer, second))
     assert s.end_of(tomorrow) == "SETTLED"

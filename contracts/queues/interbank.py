@@ -1,0 +1,98 @@
+"""Applies the business day and the urgent queue to interbank payments that cannot be queued.
+
+A payment is interbank if a bank's root account or settlement account pays an account of another
+bank. `admission` handles the instructions that may be queued. Without
+`Level.binding_business_day`, nothing here stops a payment.
+"""
+
+from collections.abc import Mapping
+from typing import Final
+
+from tallystick.contracts.authorization import ROOT_SERIAL
+from tallystick.contracts.roles import bank_holder_of
+from tallystick.contracts.state import WorkingSet
+from tallystick.network.proofs.business_calendar import Phase
+from tallystick.network.proofs.governance_records import SETTLEMENT_ACCOUNT
+from tallystick.network.proofs.postings import own_legs
+from tallystick.network.wire.errors import present
+from tallystick.network.wire.genesis import account_id
+from tallystick.network.wire.ids import ParticipantId
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.transactions import Instruction, Payment, Priority, Transfer
+from tallystick.network.wire.transactions.instructions import InstructionOption
+
+_AT_ENTRY: Final = {
+    Phase.AFTER_INTERBANK_CUTOFF: RejectReason.AFTER_INTERBANK_CUTOFF,
+    Phase.CLOSED: RejectReason.BUSINESS_DAY_CLOSED,
+}
+_WHEN_PENDING: Final = {Phase.CLOSED: RejectReason.BUSINESS_DAY_CLOSED}
+"""A pending payment has met its cut-off. Like a queued one, it can settle until the close."""
+
+
+def find_entry_stop_reason(working: WorkingSet, instruction: Instruction) -> RejectReason | None:
+    """Return why a new instruction cannot enter now, or None if it can or may be queued."""
+    if instruction.options & InstructionOption.MAY_QUEUE.value:
+        return None
+    return _find_stop_reason(working, instruction, _AT_ENTRY)
+
+
+def find_pending_stop_reason(
+    working: WorkingSet, payment: Payment | Instruction
+) -> RejectReason | None:
+    """Return why a held payment, authorization or deal side cannot settle now, or None."""
+    return _find_stop_reason(working, payment, _WHEN_PENDING)
+
+
+def find_plain_stop_reason(working: WorkingSet, payment: Transfer | Payment) -> RejectReason | None:
+    """Return why a plain payment cannot enter now, or None if it can.
+
+    The reason is one that every released verifier accepts in a plain payment's receipt.
+    """
+    reason = _find_stop_reason(working, payment, _AT_ENTRY)
+    if reason is RejectReason.BLOCKED_BY_QUEUE:
+        return RejectReason.INSUFFICIENT_FUNDS
+    return None if reason is None else RejectReason.NOT_PERMITTED
+
+
+def _find_stop_reason(
+    working: WorkingSet,
+    payment: Transfer | Payment | Instruction,
+    late_reasons: Mapping[Phase, RejectReason],
+) -> RejectReason | None:
+    if not working.level.binding_business_day:
+        return None
+    priority = Priority.NORMAL if isinstance(payment, Transfer) else payment.priority
+    for leg in own_legs(payment):
+        bank = _bank_of(working, leg.debtor)
+        if bank == _bank_of(working, leg.creditor):
+            continue
+        if leg.debtor not in _stopped_accounts(working, bank, leg.asset):
+            continue
+        if reason := late_reasons.get(working.queues.phase(leg.asset)):
+            return reason
+        if working.queues.blocks(bank, leg.asset, leg.debtor, priority):
+            return RejectReason.BLOCKED_BY_QUEUE
+    return None
+
+
+def _stopped_accounts(working: WorkingSet, bank: int, asset: str) -> frozenset[bytes]:
+    """Return the accounts of a bank that cannot make a normal interbank payment now.
+
+    The result is cached in `QueueBook.stopped`, which plain payments read directly.
+    """
+    queues = working.queues
+    accounts = queues.stopped.get((bank, asset))
+    if accounts is None:
+        is_late = queues.phase(asset) in _AT_ENTRY
+        root = account_id(working.chain, ParticipantId(bank), ROOT_SERIAL)
+        holder = bank_holder_of(working, bank, SETTLEMENT_ACCOUNT) or root
+        accounts = queues.stopped[bank, asset] = frozenset(
+            account
+            for account in (root, holder)
+            if is_late or queues.blocks(bank, asset, account, Priority.NORMAL)
+        )
+    return accounts
+
+
+def _bank_of(working: WorkingSet, account: bytes) -> int:
+    return present(working.accounts[account], "a party to a payment is missing").participant

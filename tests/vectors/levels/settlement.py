@@ -1,0 +1,127 @@
+"""The scenes about interbank payments and netting that level 7 adds to the golden history."""
+
+from tallystick.contracts.aml.rule_outcome import HOLD
+from tallystick.network.wire.transactions import NO_ACCOUNT, Redeem, Ruling
+from tallystick.network.wire.transactions.instructions import InstructionOption, ResolveAction
+from tallystick.network.wire.transactions.queues import BusinessDay
+from tests.ledger_actions import row
+from tests.vectors.levels.controls import HELD
+from tests.vectors.levels.instructions import AUTHORIZED, COMMITTED, MAY_HOLD
+from tests.vectors.levels.play import Play
+from tests.vectors.levels.queues import LARGE, UNFUNDED, Queueing
+from tests.vectors.levels.scenario import DAY_MS, Step
+
+BLOCKED, CLOSED = "BLOCKED_BY_QUEUE", "BUSINESS_DAY_CLOSED"
+
+
+def short_day(s: Queueing, open_ms: int, later: int = 0) -> BusinessDay:
+    """Return a day of 40 seconds, dated `later` days after tomorrow."""
+    instants = (open_ms + after_ms for after_ms in (0, 20_000, 30_000, 40_000))
+    return BusinessDay(s.day(1 + later).date, *instants)
+
+
+class PendingPayments:
+    """One pending interbank payment of each form, all from Alder's settlement account."""
+
+    def __init__(self, s: Queueing) -> None:
+        self._scenario = s
+        self._terms = [s.leg(s.alice, s.bob, 7), s.leg(s.bob, s.alice, 7, "JPY")], s.now_ms + DAY_MS
+        self.payments = (
+            s.payment(s.alice, s.bob, 101, valid_until_ms=s.now_ms + 300_000),
+            s.split(s.alice, (s.bob, 102), options=MAY_HOLD),
+            s.authorize(s.alice, s.bob, 9),
+            s.commit(s.alice, 1, *self._terms),
+        )
+        s.expect(
+            s.limits(s.alder, row("sent_amount", 100, action=HOLD), holder=s.alice),
+            *zip(self.payments, (HELD, HELD, AUTHORIZED, COMMITTED), strict=True),
+        )
+        s.expect(s.limits(s.alder, holder=s.alice))
+
+    def complete(self, expected: str) -> list[Step]:
+        """Return the transactions that would settle the payments."""
+        s, (payment, split, authorization, _) = self._scenario, self.payments
+        return [
+            (s.decide(s.reviewer, payment, Ruling.LET_GO), expected),
+            (s.resolve(s.reviewer, split, ResolveAction.RELEASE), expected),
+            (s.resolve(s.bob, authorization, ResolveAction.CAPTURE), expected),
+            (s.commit(s.bob, 1, *self._terms), expected),
+        ]
+
+
+def urgent_queue(play: Play) -> None:
+    """Cover every kind of interbank payment behind a queued payment of high priority."""
+    s = Queueing(play)
+    pending = PendingPayments(s)
+    s.expect(
+        s.transfer(s.alice, s.bob, 1),
+        (high := s.queue(s.alice, s.bob, LARGE, priority=1), UNFUNDED),
+        (s.transfer(s.alice, s.bob, 1), UNFUNDED),
+    )
+    s.expect(
+        (s.transfer(s.alice, s.carol, 1), UNFUNDED),
+        (s.payment(s.alice, s.bob, 1, priority=1), UNFUNDED),
+        (s.split(s.alice, (s.savings, 1), (s.bob, 1)), BLOCKED),
+        (s.authorize(s.alice, s.bob, 1), BLOCKED),
+        *pending.complete(BLOCKED),
+        (s.transfer(s.alice, s.alice, 1), "SAME_ACCOUNT"),
+        s.payment(s.alice, s.bob, 1, priority=2),
+        s.transfer(s.alice, s.savings, 1),
+        s.transfer(s.savings, s.bob, 1),
+    )
+    s.expect(
+        (s.transfer(s.alice, s.bob, 1), UNFUNDED),
+        s.resolve(s.alice, high, ResolveAction.CANCEL),
+        s.transfer(s.alice, s.bob, 1),
+        *pending.complete("SETTLED"),
+    )
+    assert [s.end_of(payment) for payment in pending.payments] == ["SETTLED"] * 4
+
+
+def closed_day(play: Play) -> None:
+    """Cover every kind of interbank payment after the cut-offs and after the close."""
+    s = Queueing(play)
+    start_ms = s.now_ms
+    first, second = short_day(s, start_ms), short_day(s, start_ms + 60_000, later=1)
+    s.expect(s.calendar(s.central, first, second), s.issue(s.alder, 5), s.issue(s.central, 5))
+    pending = PendingPayments(s)
+    s.expect((authorization := s.authorize(s.alice, s.bob, 3), AUTHORIZED))
+    s.skip_to(first.customer_cutoff_ms)
+    for_customer = InstructionOption.FOR_CUSTOMER.value
+    s.expect(
+        s.transfer(s.alice, s.bob, 1),
+        (s.split(s.alice, (s.bob, 1), options=for_customer), "AFTER_CUSTOMER_CUTOFF"),
+    )
+    s.skip_to(first.interbank_cutoff_ms)
+    s.expect(
+        (s.transfer(s.alice, s.bob, 1), "NOT_PERMITTED"),
+        (s.split(s.alice, (s.bob, 1)), "AFTER_INTERBANK_CUTOFF"),
+        s.resolve(s.bob, authorization, ResolveAction.CAPTURE),
+    )
+    s.skip_to(first.close_ms)
+    s.expect(
+        (s.transfer(s.alder, s.birch, 1), "NOT_PERMITTED"),
+        (s.payment(s.alice, s.bob, 1, priority=2), "NOT_PERMITTED"),
+        (s.authorize(s.alice, s.bob, 1), CLOSED),
+        *pending.complete(CLOSED),
+        (s.transfer(s.alice, s.alice, 1), "SAME_ACCOUNT"),
+        s.transfer(s.alder, s.alice, 1),
+        s.transfer(s.savings, s.bob, 1),
+        s.transfer(s.bob, s.alice, 1, asset="JPY"),
+        s.issue(s.alice, 1),
+        s.sign(Redeem, s.central, asset="EUR", amount_minor=1),
+    )
+    s.expect(
+        (s.transfer(s.alice, s.bob, 1), "NOT_PERMITTED"),
+        s.assign_in_bank(s.alder, "settlement-account", NO_ACCOUNT),
+        s.transfer(s.alice, s.bob, 1),
+        s.assign_in_bank(s.birch, "settlement-account", s.carol),
+        (s.transfer(s.carol, s.alice, 1), "NOT_PERMITTED"),
+    )
+    s.expect(s.assign_in_bank(s.alder, "settlement-account", s.alice))
+    s.skip_to(second.open_ms)
+    s.expect(s.transfer(s.alice, s.bob, 1), *pending.complete("SETTLED"))
+    s.skip_to(second.close_ms)
+
+
+SCENES = (urgent_queue, closed_day)
