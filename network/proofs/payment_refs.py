@@ -10,7 +10,7 @@ from typing import Final
 
 from tallystick.network.wire import bounds
 from tallystick.network.wire.digest import ZERO
-from tallystick.network.wire.transactions import Transaction
+from tallystick.network.wire.transactions import Transaction, Transfer
 
 REFUND: Final = b"refund\x00\x00"
 """The prefix of a refund reference. A hash has this prefix with probability 2**-64."""
@@ -25,6 +25,16 @@ def named_by(transaction: Transaction) -> bytes:
     """
     root: bytes = getattr(transaction, "request", transaction.payload_root)
     return b"" if root == ZERO else root
+
+
+def is_marker(transaction: Transaction) -> bool:
+    """Return whether a transaction is a marker: a transfer to its own payer that carries a note.
+
+    The ISO 20022 gateway uses up payment ids with markers. The ledger rejects every one of them,
+    normally with SAME_ACCOUNT, or with ID_TAKEN if a payment got the id first.
+    """
+    is_to_self = isinstance(transaction, Transfer) and transaction.creditor == transaction.account
+    return is_to_self and transaction.payload_root != ZERO
 
 
 def refund_name(height: int, index: int, name12: bytes) -> bytes:

@@ -11,6 +11,7 @@ from typing import Final
 from sqlalchemy import Connection, select, update
 
 from tallystick.services.iso import store
+from tallystick.services.iso.message_index import has_stale_tokens, renew_tokens
 from tallystick.services.iso.stored_messages import ANSWER, PURPOSE, people_of, unsealed
 from tallystick.services.iso.subject_reassignment import new_people
 from tallystick.services.iso.tables import ANSWERS, MESSAGES
@@ -61,4 +62,12 @@ def _reassign(connection: Connection, vault: Vault, separation: Separation) -> N
         relink(connection, store.KIND, key, new)
 
 
-GATEWAY_RECORDS: Final = Kind("messages to the hub", _about, _erase, reassign=_reassign)
+GATEWAY_RECORDS: Final = Kind(
+    "messages to the hub",
+    _about,
+    _erase,
+    renew_tokens,
+    reassign=_reassign,
+    is_stale=has_stale_tokens,
+)
+"""Also maintains the search tokens of interbank messages."""

@@ -55,6 +55,7 @@ from tallystick.services.iso.interbank.atomic_folder import AtomicFolder
 from tallystick.services.iso.interbank.composition import GatewayFiles, open_interbank
 from tallystick.services.iso.interbank.handovers import Handovers
 from tallystick.services.iso.interbank.inbound_delivery import InboundDelivery
+from tallystick.services.iso.message_index import MessageIndexer
 from tallystick.services.iso.message_lookup import StoredMessages
 from tallystick.services.iso.metrics import GatewayMetrics
 from tallystick.services.iso.monitor import Monitor
@@ -105,6 +106,7 @@ class RunningGateway:
     monitor: Monitor
     rules: NetworkRules
     pending: PendingWatch
+    indexer: MessageIndexer
 
 
 def run_gateway(config: IsoConfig, source: Path, ready: Callable[[str], None]) -> int:
@@ -147,6 +149,7 @@ async def _serve(config: IsoConfig, source: Path, ready: Callable[[str], None]) 
             hub.monitor,
             hub.rules,
             hub.pending,
+            hub.indexer,
         )
         tasks = [asyncio.create_task(each.run()) for each in parts if each is not None]
         try:
@@ -215,6 +218,7 @@ async def open_gateway(config: IsoConfig, source: Path) -> AsyncIterator[Running
             Monitor(database, wallet, working, holder, unix_ms),
             ledger.rules,
             PendingWatch(books, wallet.account, working.call, unix_ms),
+            MessageIndexer(database, vault),
         )
 
 

@@ -95,6 +95,7 @@ def add(connection: Connection, file: int, new: Sequence[New], now_ms: int) -> N
             "people": b"".join(each.people),
             "sealed": each.sealed,
             "came_ms": now_ms,
+            **each.tokens._asdict(),
         }
         for each in new
     ]

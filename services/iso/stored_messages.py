@@ -14,6 +14,7 @@ from tallystick.network.iso20022.messages import Message, read
 from tallystick.network.iso20022.values import Content, Header
 from tallystick.services.iso.data_subjects import Originals, data_subjects_of
 from tallystick.services.iso.message_ids import PAYMENT_CONTENT_TYPES, is_payment_message, key_of
+from tallystick.services.iso.search_tokens import SearchTokens, search_tokens
 from tallystick.services.personal_data.vault import PersonId, Vault
 
 PURPOSE: Final = "iso message"
@@ -43,6 +44,7 @@ class New:
     name: str
     people: tuple[PersonId, ...]
     sealed: bytes
+    tokens: SearchTokens
 
 
 def rows_for(vault: Vault, messages: Sequence[Message], originals: Originals) -> list[New]:
@@ -53,7 +55,7 @@ def rows_for(vault: Vault, messages: Sequence[Message], originals: Originals) ->
         (some, _packed(each), PURPOSE) for some, each in zip(people, messages, strict=True)
     )
     return [
-        New(key_of(message), message.name, some, data)
+        New(key_of(message), message.name, some, data, search_tokens(vault, message))
         for message, some, data in zip(messages, people, sealed, strict=True)
     ]
 

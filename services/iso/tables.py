@@ -8,6 +8,7 @@ from typing import Final
 
 from sqlalchemy import Column, Index, Integer, LargeBinary, SmallInteger, String, Table
 
+from tallystick.services.iso.search_tokens import SearchTokens, token_columns
 from tallystick.services.personal_data.tables import NUMBER, STORE
 
 
@@ -37,6 +38,7 @@ MESSAGES: Final = Table(
     Column("signed", LargeBinary),
     Column("came_ms", NUMBER, nullable=False),
     Column("due_ms", NUMBER),
+    *token_columns(),
 )
 """Received messages, in order of arrival.
 
@@ -45,6 +47,8 @@ MESSAGES: Final = Table(
 - `signed`: the signed transaction, exactly as first submitted.
 - `due_ms`: when to process the message next, or NULL if nothing is scheduled.
 """
+for _name in SearchTokens._fields:
+    Index(f"iso_messages_{_name}", MESSAGES.c[_name])
 _OPEN: Final = MESSAGES.c.due_ms.is_not(None)
 Index("iso_messages_due", MESSAGES.c.due_ms, sqlite_where=_OPEN, postgresql_where=_OPEN)
 _CHECKED: Final = MESSAGES.c.state == int(State.CHECKED)

@@ -24,6 +24,7 @@ from tallystick.services.iso.interbank.envelope import (
     Notice,
 )
 from tallystick.services.iso.interbank.tables import PASSED
+from tallystick.services.iso.search_tokens import NO_TOKENS, SearchTokens, search_tokens
 from tallystick.services.iso.stored_messages import content_from
 from tallystick.services.personal_data.tables import link, unlink
 from tallystick.services.personal_data.vault import PersonId, Vault
@@ -96,6 +97,8 @@ class Row(NamedTuple):
     word: MessageAcknowledgement
     until_ms: int | None
     state: State
+    tokens: SearchTokens = SearchTokens()
+    """Set only in a row that is about to be inserted."""
 
 
 class New(NamedTuple):
@@ -122,9 +125,26 @@ def rows_for(vault: Vault, new: Sequence[New], originals: Originals) -> list[Row
         (those, _packed(each), PURPOSE) for those, each in zip(people, new, strict=True)
     )
     return [
-        Row(each.key, each.root, those, data, each.word, each.until_ms, each.state)
+        Row(
+            each.key,
+            each.root,
+            those,
+            data,
+            each.word,
+            each.until_ms,
+            each.state,
+            _search_tokens(vault, each),
+        )
         for each, those, data in zip(new, people, sealed, strict=True)
     ]
+
+
+def _search_tokens(vault: Vault, new: New) -> SearchTokens:
+    """Return the tokens of a received payment. A sent one is found by its original instruction."""
+    payment = new.message
+    if new.key.side is Side.GIVEN or isinstance(payment, Notice):
+        return NO_TOKENS
+    return search_tokens(vault, Message(payment.name, 0, None, new.content, payment.document))
 
 
 def keep(connection: Connection, rows: Sequence[Row]) -> None:
@@ -142,6 +162,7 @@ def keep(connection: Connection, rows: Sequence[Row]) -> None:
             "word": _WORD.encode(row.word),
             "until_ms": row.until_ms,
             "state": int(row.state),
+            **row.tokens._asdict(),
         }
         for row in new
     ]

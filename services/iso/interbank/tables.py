@@ -7,6 +7,7 @@ from typing import Final
 
 from sqlalchemy import Column, Index, LargeBinary, SmallInteger, String, Table
 
+from tallystick.services.iso.search_tokens import SearchTokens, token_columns
 from tallystick.services.personal_data.tables import NUMBER, STORE
 
 PASSED: Final = Table(
@@ -19,6 +20,7 @@ PASSED: Final = Table(
     Column("word", LargeBinary, nullable=False),
     Column("until_ms", NUMBER),
     Column("state", SmallInteger, nullable=False),
+    *token_columns(),
 )
 """Messages that were sent to or received from other gateways.
 
@@ -28,6 +30,8 @@ PASSED: Final = Table(
 - `word`: the receiver's signed acknowledgement.
 - `until_ms`: the payment's deadline, or NULL once the message is no longer pending.
 """
+for _name in SearchTokens._fields:
+    Index(f"passed_messages_{_name}", PASSED.c[_name])
 _OPEN: Final = PASSED.c.until_ms.is_not(None)
 Index("passed_messages_open", PASSED.c.key, PASSED.c.root, sqlite_where=_OPEN, postgresql_where=_OPEN)  # fmt: skip
 Index("passed_messages_until", PASSED.c.until_ms, sqlite_where=_OPEN, postgresql_where=_OPEN)

@@ -38,8 +38,12 @@ async def store_as_released(bank, text: str) -> None:
 def remove_index(connection) -> None:
     """Return the schema to its state before the upgrade."""
     connection.execute(sql("DROP TABLE iso_legacy_orders"))
-    revision = "UPDATE kept_version SET version_num = 'iso_gateway' WHERE version_num = :head"
-    connection.execute(sql(revision), {"head": "iso_legacy_orders"})
+    for table in ("iso_messages", "passed_messages"):
+        for column in ("end_to_end_token", "reference_token"):
+            connection.execute(sql(f"DROP INDEX {table}_{column}"))
+            connection.execute(sql(f"ALTER TABLE {table} DROP COLUMN {column}"))
+    connection.execute(sql("DELETE FROM kept_version WHERE version_num = 'message_search'"))
+    connection.execute(sql("INSERT INTO kept_version VALUES ('iso_gateway'), ('passed1')"))
 
 
 async def restart(bank) -> None:
