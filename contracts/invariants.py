@@ -109,9 +109,12 @@ def check_reserved(state: StateReader, result: BlockResult) -> None:
     for payer, totals in drift.items():
         account = result.accounts.get(payer)
         if account is not None:
-            key = b"controls/" + payer + account.seed
-            before = state.record(key)
-            for record, sign in ((before, 1), (result.records.get(key, before), -1)):
+            # The block may have replaced the seed, which is part of the key.
+            prefix = b"controls/" + payer
+            before = state.record(prefix + (state.account(payer) or account).seed)
+            key = prefix + account.seed
+            after = result.records[key] if key in result.records else state.record(key)
+            for record, sign in ((before, 1), (after, -1)):
                 for code, amount in () if record is None else _decode(record)[6]:
                     totals[code] += sign * amount
         invariant(

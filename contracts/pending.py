@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from tallystick.contracts.aml.controls import Credit
 from tallystick.contracts.clearance import deliver, is_debit_stopped
 from tallystick.contracts.expiry_index import schedule, unschedule
+from tallystick.contracts.seeds import find_approval_key
 from tallystick.contracts.state import (
     Account,
     EndingInstruction,
@@ -24,7 +25,6 @@ from tallystick.network.proofs.pending_records import (
     PENDING_RECORD,
     PendingRecord,
     PendingState,
-    approval_key,
     deal_key,
     pending_key,
 )
@@ -151,7 +151,7 @@ def _end(
     working.written[key] = PENDING_RECORD.encode(marker)
     payer = present(working.accounts[instruction.account], "a pending instruction has no payer")
     if record.state == PendingState.REVIEW:
-        working.delete(approval_key(record.digest, payer.seed))
+        working.delete(find_approval_key(working, instruction.account, payer, record.digest))
     elif record.state == PendingState.COUNTERPARTY:
         working.delete(deal_key(instruction))
     elif record.state == PendingState.QUEUED:

@@ -195,6 +195,8 @@ _LEVEL_6: Final = replace(
 _LEVEL_7: Final = replace(
     _LEVEL_6,
     number=7,
+    kinds=(*_LEVEL_6.kinds, (24, "replace_seed")),
+    records=(*_LEVEL_6.records, ("approval-seeds", 1)),
     golden="f6748a54e236adc57d1731ea72cdb9558f4f8fac086092b171db152f6bb868c6",
     independent_approvals=True,
     binding_orders=True,

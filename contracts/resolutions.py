@@ -14,6 +14,7 @@ from tallystick.contracts.outcomes import Decision, rejected
 from tallystick.contracts.pending import Pending
 from tallystick.contracts.queues.interbank import find_pending_stop_reason
 from tallystick.contracts.reviewers import approve_release, is_same_customer, may_decide
+from tallystick.contracts.seeds import find_approval_key
 from tallystick.contracts.state import Account, WorkingSet, decode_record
 from tallystick.network.proofs.hold_records import FirstApproval
 from tallystick.network.proofs.pending_records import (
@@ -21,7 +22,6 @@ from tallystick.network.proofs.pending_records import (
     ApprovalRecord,
     PendingRecord,
     PendingState,
-    approval_key,
     pending_key,
 )
 from tallystick.network.proofs.receipts import Cause
@@ -132,7 +132,7 @@ def _release(
     _, record, instruction = found
     if record.state != PendingState.REVIEW:
         return _NOT_PENDING
-    key = approval_key(record.digest, payer.seed)
+    key = find_approval_key(working, instruction.account, payer, record.digest)
     stored = decode_record(APPROVAL_RECORD, working.record(key))
     earlier = () if stored is None else (stored.approval,)
     result = approve_release(working, wish, sender, instruction, record.reserved, earlier)

@@ -48,6 +48,7 @@ from tallystick.contracts.replay_protection import HeldPaymentExpiry, consume, w
 from tallystick.contracts.resolutions import resolve
 from tallystick.contracts.restrictions import restrict, seize
 from tallystick.contracts.reviewers import appoint
+from tallystick.contracts.seeds import replace_seed
 from tallystick.contracts.state import (
     Account,
     BlockInput,
@@ -78,6 +79,7 @@ from tallystick.network.wire.transactions import (
     Payment,
     RaiseLevel,
     ReplaceKeys,
+    ReplaceSeed,
     Resolve,
     Restrict,
     Seize,
@@ -142,6 +144,7 @@ _CONTRACTS: Final[dict[str, Contract]] = {
     "manage_queue": manage_queue,
     "set_calendar": set_calendar,
     "extend_day": extend_day,
+    "replace_seed": replace_seed,
 }
 """The contracts, keyed by their names in the protocol level table."""
 
@@ -221,7 +224,7 @@ def _new_keys(transaction: Transaction) -> int:
     if isinstance(transaction, Instruction):
         # The sender also pays for the end of a pending instruction, which any account can cause.
         return 2 * WORK_PAYMENT_ENDS + WORK_LEG * len(transaction.legs)
-    if isinstance(transaction, Resolve | ManageQueue | ExtendDay):
+    if isinstance(transaction, Resolve | ManageQueue | ExtendDay | ReplaceSeed):
         return 2 * WORK_PAYMENT_ENDS
     if isinstance(transaction, SetCalendar):
         return 2 * WORK_PAYMENT_ENDS + WORK_RECORD * len(transaction.days)

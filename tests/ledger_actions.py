@@ -30,6 +30,7 @@ from tallystick.network.wire.transactions import (
     LinkCustomer,
     NewRole,
     Payment,
+    ReplaceSeed,
     Resolve,
     Restrict,
     Seize,
@@ -155,6 +156,10 @@ class Actions(ABC):
         return self.sign(Resolve, sender, **(fields | own))
 
     # -- controls --
+
+    def replace_seed(self, holder: bytes, by: bytes = b"", **own: Any) -> ReplaceSeed:
+        """Return a replacement of an account's seed, sent by that account unless `by` is given."""
+        return self.sign(ReplaceSeed, by or holder, holder=holder, **({"seed": b"\x5e" * 16} | own))
 
     def limits(
         self,

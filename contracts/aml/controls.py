@@ -128,6 +128,12 @@ class Controls:
         """Return the modifiable controls of an existing account."""
         return self._state(CONTROLS + name + self._account(name).seed)
 
+    def move_account(self, name: bytes, new_seed: bytes) -> None:
+        """Move an account's controls to the key of its next seed, which the caller then sets."""
+        old_key, new_key = CONTROLS + name + self._account(name).seed, CONTROLS + name + new_seed
+        # Profiles refer to the moved object, so they stay valid.
+        self._states[new_key], self._states[old_key] = self._state(old_key), self._state(new_key)
+
     def of_customer(self, bank: int, customer: bytes) -> ControlState:
         """Return the modifiable controls of a bank's customer."""
         return self._state(customer_key(bank, customer))

@@ -32,6 +32,7 @@ const TYPES = fieldsOf({
   ManageQueue: `${COMMON},address payer,bytes32 paymentId,bytes32 payment,uint8 action,uint8 priority`,
   SetCalendar: `${COMMON},string asset,BusinessDay[] days,bytes32 replaces`,
   ExtendDay: `${COMMON},string asset,uint32 date,${CLOSING},address cosigner`,
+  ReplaceSeed: `${COMMON},address holder,bytes16 seed`,
   Member: "uint16 id,string name,uint32 participant,bytes32 voteKey,bytes32 tlsKeyHash",
   Spare: "uint16 id,uint32 participant",
   CheckpointKey: "uint16 member,bytes key,bytes possession",
@@ -73,6 +74,7 @@ export const KIND_TYPES = {
   MANAGE_QUEUE: "ManageQueue",
   SET_CALENDAR: "SetCalendar",
   EXTEND_DAY: "ExtendDay",
+  REPLACE_SEED: "ReplaceSeed",
 };
 
 /** Returns the 32-byte domain separator, which binds a signature to one network. */

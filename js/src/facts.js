@@ -103,6 +103,7 @@ const DETAILS = {
     ["interbank cut-off", instant(day.interbank_cutoff_ms)],
     ["close", instant(day.close_ms)],
   ],
+  REPLACE_SEED: ({ holder }) => [["new seed for account", toHex(holder)]],
   LINK_CUSTOMER: ({ customer, holders }) => [["customer", toHex(customer)], ["accounts", holders.map(toHex).join("\n")]],
   CHANGE_POLICY: ({ for_bank: own, limit_sets: sets }) => [
     ["policy of", own ? "the sender's bank" : "the network"],

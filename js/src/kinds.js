@@ -157,6 +157,7 @@ export const TRANSACTIONS = {
     close_ms: TIME,
     cosigner: bytes(20),
   }),
+  REPLACE_SEED: kind(24, "ReplaceSeed", { holder: bytes(20), seed: bytes(16) }),
 };
 
 /** Returns the name of the kind with this number, or undefined if this release does not know it. */

@@ -17,6 +17,7 @@ from tallystick.network.wire.digest import Tag
 from tallystick.network.wire.transactions import (
     Amount,
     AssetCode,
+    Bytes16,
     Bytes20,
     Bytes32,
     Height,
@@ -26,6 +27,7 @@ from tallystick.network.wire.transactions import (
 
 PENDING: Final = b"pending/"
 APPROVAL: Final = b"approval/"
+APPROVAL_SEEDS: Final = b"approval-seeds/"
 DEAL: Final = b"deal/"
 DUE: Final = b"due/"
 DUE_MARK_KEY: Final = b"due"
@@ -80,6 +82,17 @@ class ApprovalRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields
     approval: FirstApproval
 
 
+class ApprovalSeeds(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
+    """The seeds in the keys of an account's first approvals, oldest first.
+
+    The record exists only if payments were pending when the account's seed was last replaced. New
+    approvals use the last seed in the list.
+    """
+
+    format: Literal[1]
+    seeds: Annotated[tuple[Bytes16, ...], Meta(min_length=2, max_length=bounds.APPROVAL_SEEDS_MAX)]
+
+
 class DealRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
     """A deal that one side has committed to, or that has recently settled."""
 
@@ -112,6 +125,7 @@ class DueSlot(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
 
 PENDING_RECORD: Final = Codec(PendingRecord, bytes_max=bounds.TRANSACTION_BYTES_MAX + 2_048)
 APPROVAL_RECORD: Final = Codec(ApprovalRecord, bytes_max=1_024)
+APPROVAL_SEEDS_RECORD: Final = Codec(ApprovalSeeds, bytes_max=256)
 DEAL_RECORD: Final = Codec(DealRecord, bytes_max=160)
 DUE_MARK: Final = Codec(DueMark, bytes_max=32)
 DUE_SLOT: Final = Codec(DueSlot, bytes_max=32)
@@ -128,6 +142,11 @@ def approval_key(digest: bytes, seed: bytes) -> bytes:
     The seed keeps a proof of a neighbouring record from revealing that the approval exists.
     """
     return APPROVAL + digest + seed
+
+
+def approval_seeds_key(account: bytes, seed: bytes) -> bytes:
+    """Return the state key of an account's `ApprovalSeeds`, given its id and its current seed."""
+    return APPROVAL_SEEDS + account + seed
 
 
 def deal_key(instruction: Instruction) -> bytes:

@@ -81,6 +81,12 @@ ASSESSMENT_WAIT_MS_MAX = 2_000
 CUSTOMER_ACCOUNTS_MAX = 32
 """The maximum accounts of one customer."""
 
+APPROVAL_SEEDS_MAX = 8
+"""The maximum number of seeds under which one account's first approvals can be stored.
+
+Ending a held instruction reads one record for each of them.
+"""
+
 RESTRICTIONS_MAX = 16
 """The maximum restrictions on one account or customer, from the bank and the authority each."""
 

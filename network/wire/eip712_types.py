@@ -20,6 +20,7 @@ from tallystick.network.wire.transactions import (
     RaiseLevel,
     Redeem,
     ReplaceKeys,
+    ReplaceSeed,
     Resolve,
     Restrict,
     Seize,
@@ -193,6 +194,7 @@ TYPES: Final[dict[type[Transaction], tuple[Field, ...]]] = {
         *_CLOSING,
         ("address", "cosigner"),
     ),
+    ReplaceSeed: (*_COMMON, ("address", "holder"), ("bytes16", "seed")),
 }
 """The signed fields of each transaction type: all but `chain` (in the domain) and the
 signatures.

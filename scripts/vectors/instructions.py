@@ -22,6 +22,7 @@ from tallystick.network.wire.transactions import (
     ManageQueue,
     NewRole,
     Redeem,
+    ReplaceSeed,
     Resolve,
     Restrict,
     Seize,
@@ -88,6 +89,7 @@ class Cast:
             ExtendDay, 0xBD, asset="USD", date=DAY.date, customer_cutoff_ms=DAY.close_ms,
             interbank_cutoff_ms=DAY.close_ms, close_ms=DAY.close_ms + 3_600_000,
         )  # fmt: skip
+        self.new_seed = self._sign(ReplaceSeed, 0xBE, holder=bank_a, seed=b"\x5e" * 16)
 
     def _sign(self, kind: Any, number: int, **fields: Any) -> Any:
         draft = kind(**common_fields(self.network, 2, number), payload_root=ZERO, **fields)
@@ -101,7 +103,7 @@ class Cast:
         """Return one transaction of each kind from 14."""
         controls = [self.policy, self.link, self.restriction, self.seizure]
         queues = [self.reordering, self.calendar, self.extension]
-        return [*controls, self.split, self.capture, self.redemption, *queues]
+        return [*controls, self.split, self.capture, self.redemption, *queues, self.new_seed]
 
 
 def unsettled(status: Status, code: str, cause: Cause = Cause.TRANSACTION) -> dict[str, Any]:
@@ -148,6 +150,7 @@ def genuine_receipts(make: ReceiptBuilder) -> dict[str, Receipt2]:
         "a change of priority": receipt2(make, cast.reordering),
         "a calendar": receipt2(make, cast.calendar),
         "an extended day": receipt2(make, cast.extension),
+        "a replaced seed": receipt2(make, cast.new_seed),
         "a payment left at the close": receipt2(make, cast.queued, **unsettled(rejected, "UNSETTLED_AT_CLOSE", Cause.DAY_CLOSED)),
         "a queued payment": receipt2(make, cast.queued, **IN_QUEUE),
         "a netted payment": receipt2(make, cast.queued, (), A_DAY_LATER, cause=Cause.FUNDED, moved_minor=(12_000,)),

@@ -297,6 +297,7 @@ KINDS = {
     21: "ManageQueue",
     22: "SetCalendar",
     23: "ExtendDay",
+    24: "ReplaceSeed",
 }
 ON_PAGE = type_strings()
 MESSAGE = {number: ON_PAGE[name] for number, name in KINDS.items()}

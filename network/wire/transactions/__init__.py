@@ -93,6 +93,7 @@ __all__ = [
     "Ready",
     "Redeem",
     "ReplaceKeys",
+    "ReplaceSeed",
     "Resolve",
     "Restrict",
     "Ruling",
@@ -197,6 +198,20 @@ class ReplaceKeys(Envelope, frozen=True, tag=6):
     """The account whose keys are replaced."""
     keys: Annotated[tuple[KeyBytes, ...], Meta(min_length=1, max_length=bounds.SIGNATURES_MAX)]
     threshold: Annotated[int, Meta(ge=1, le=bounds.SIGNATURES_MAX)]
+    witnesses: Witnesses = ()
+
+
+class ReplaceSeed(Envelope, frozen=True, tag=24):
+    """A transaction that replaces the secret seed that blinds an account's records and findings.
+
+    It is sent by the account itself or by its participant's root account. Every root account needs
+    one, because its first seed is in the genesis document.
+    """
+
+    holder: Bytes20
+    """The account whose seed is replaced."""
+    seed: Bytes16
+    """16 secret random bytes. The ledger derives the new seed from them and the old seed."""
     witnesses: Witnesses = ()
 
 
@@ -373,6 +388,7 @@ Transaction: TypeAlias = (
     | ManageQueue
     | SetCalendar
     | ExtendDay
+    | ReplaceSeed
 )
 
 MovesMoney: TypeAlias = Transfer | Issue | Payment
@@ -401,6 +417,7 @@ KINDS: tuple[type[Transaction], ...] = (
     ManageQueue,
     SetCalendar,
     ExtendDay,
+    ReplaceSeed,
 )
 
 
@@ -419,7 +436,8 @@ def all_parties(transaction: Transaction) -> tuple[bytes, ...]:
     """Return every account that may see a transaction's receipt, each once, the sender first.
 
     The account that a `Restrict`, `LinkCustomer` or `ChangePolicy` names is not a party, because
-    seeing the receipt would tip off its owner.
+    seeing the receipt would tip off its owner. Nor is the account that a `ReplaceSeed` names,
+    because the receipt contains a secret.
     """
     parties: tuple[bytes, ...] = parties_of(transaction)
     if isinstance(transaction, Seize):

@@ -66,6 +66,7 @@ ALL_KIND_NAMES: Final = KIND_NAMES | {
     21: "MANAGE_QUEUE",
     22: "SET_CALENDAR",
     23: "EXTEND_DAY",
+    24: "REPLACE_SEED",
 }
 """The name of every transaction type that this release knows, for display and API responses."""
 

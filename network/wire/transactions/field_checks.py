@@ -30,6 +30,7 @@ from tallystick.network.wire.transactions import (
     RaiseLevel,
     Redeem,
     ReplaceKeys,
+    ReplaceSeed,
     Resolve,
     Restrict,
     Seize,
@@ -158,6 +159,6 @@ def field_fault(transaction: Transaction) -> str | None:
         return queues_fault(transaction)
     if isinstance(transaction, Appoint):
         return _appointment_fault(transaction)
-    if isinstance(transaction, Attest):
+    if isinstance(transaction, Attest | ReplaceSeed):
         return None
     return members_fault(transaction)

@@ -19,7 +19,7 @@ from tallystick.network.proofs.control_records import (
     limit_sets_in,
 )
 from tallystick.network.proofs.hold_records import ATTESTED, WAITING
-from tallystick.network.proofs.pending_records import APPROVAL, DEAL, DUE, PENDING
+from tallystick.network.proofs.pending_records import APPROVAL, APPROVAL_SEEDS, DEAL, DUE, PENDING
 from tallystick.network.proofs.state_map import StateMap
 from tallystick.network.proofs.state_records import TIER_KEY
 from tallystick.node.core.ledger import schema
@@ -39,11 +39,11 @@ them for records that do not exist.
 
 _FILTERED: Final = CONTROLS, PENDING
 _COUNTED: Final = CONTROLS, CUSTOMER
-_MANY: Final = WAITING, ATTESTED, PENDING, APPROVAL, DEAL, DUE, TIER_KEY
+_MANY: Final = WAITING, ATTESTED, PENDING, APPROVAL, APPROVAL_SEEDS, DEAL, DUE, TIER_KEY
 """Key prefixes of records that are not cached, because they can be numerous and each is read only a
 few times.
 """
-_NOT_REPEATED: Final = *_COUNTED, WAITING, ATTESTED, PENDING, APPROVAL, DEAL
+_NOT_REPEATED: Final = *_COUNTED, WAITING, ATTESTED, PENDING, APPROVAL, APPROVAL_SEEDS, DEAL
 """Key prefixes of records that belong to one account or payment."""
 _WITH_ROWS: Final = CONTROLS, NETWORK_LIMITS, BANK_LIMITS
 

@@ -38,7 +38,14 @@ from tallystick.network.proofs.expiry_windows import (
     WINDOWS_MARK,
     window_record,
 )
-from tallystick.network.proofs.pending_records import DEAL, DEAL_RECORD, PENDING, PENDING_RECORD
+from tallystick.network.proofs.pending_records import (
+    APPROVAL_SEEDS,
+    APPROVAL_SEEDS_RECORD,
+    DEAL,
+    DEAL_RECORD,
+    PENDING,
+    PENDING_RECORD,
+)
 from tallystick.network.proofs.queue_records import NETTING, NETTING_RECORD, QUEUE, QUEUE_RECORD
 from tallystick.network.proofs.receipts import EPOCH_STEP
 from tallystick.network.wire.errors import OperationalError, Refused
@@ -67,6 +74,7 @@ _RECORD_CODECS = (
     (NETWORK_LIMITS, POLICY_RECORD),
     (BANK_LIMITS, POLICY_RECORD),
     (PENDING, PENDING_RECORD),
+    (APPROVAL_SEEDS, APPROVAL_SEEDS_RECORD),
     (DEAL, DEAL_RECORD),
     (QUEUE, QUEUE_RECORD),
     (NETTING, NETTING_RECORD),

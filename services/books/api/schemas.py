@@ -39,6 +39,7 @@ KindName: TypeAlias = Literal[
     "manage_queue",
     "set_calendar",
     "extend_day",
+    "replace_seed",
     "unknown",
 ]
 

@@ -97,6 +97,7 @@ KINDS: Final[Mapping[int, str]] = {
     21: "Queue reordered",
     22: "Business calendar set",
     23: "Business day extended",
+    24: "Account seed replaced",
 }
 """Display name of each transaction type."""
 

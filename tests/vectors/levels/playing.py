@@ -48,7 +48,7 @@ from tallystick.network.wire.transactions import (
     TwoAbove,
 )
 from tests.deciding import money_of
-from tests.vectors.levels import controls, instructions, queues
+from tests.vectors.levels import controls, instructions, queues, seeds
 from tests.vectors.levels.play import (
     ALDER,
     BIRCH,
@@ -365,6 +365,7 @@ PLAYS = {
         *controls.SCENES,
         *instructions.SCENES,
         *queues.SCENES,
+        *seeds.SCENES,
     ),
 }
 """Maps each protocol level to the scenarios in its golden history."""

@@ -40,6 +40,7 @@ from tallystick.network.wire.transactions import (
     Ready,
     Redeem,
     ReplaceKeys,
+    ReplaceSeed,
     Resolve,
     Restrict,
     Ruling,
@@ -279,6 +280,10 @@ def extend_day() -> ExtendDay:
     return ExtendDay(*_COMMON, "EUR", 2023_11_14, *_CLOSING_MS, _HOLDER)
 
 
+def replace_seed() -> ReplaceSeed:
+    return ReplaceSeed(*_COMMON, _HOLDER, b"\x5e" * 16)
+
+
 @cache
 def checkpoint_key(member: int) -> CheckpointKey:
     """Return a validator's checkpoint key with its proof of possession, derived from the
@@ -315,6 +320,7 @@ EVERY_KIND: tuple[Transaction, ...] = (
     manage_queue(),
     set_calendar(),
     extend_day(),
+    replace_seed(),
 )
 
 

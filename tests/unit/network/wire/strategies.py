@@ -28,6 +28,7 @@ from tallystick.network.wire.transactions import (
     Ready,
     Redeem,
     ReplaceKeys,
+    ReplaceSeed,
     Resolve,
     Restrict,
     Seize,
@@ -279,6 +280,9 @@ CALENDARS: st.SearchStrategy[SetCalendar] = st.builds(
 EXTENSIONS: st.SearchStrategy[ExtendDay] = st.builds(
     ExtendDay, **_COMMON, **_CLOSING, asset=ASSETS, cosigner=ACCOUNTS
 )
+SEED_REPLACEMENTS: st.SearchStrategy[ReplaceSeed] = st.builds(
+    ReplaceSeed, **_COMMON, holder=ACCOUNTS, seed=exactly(16)
+)
 TRANSACTIONS: st.SearchStrategy[Transaction] = st.one_of(
     OPENINGS,
     ISSUES,
@@ -302,4 +306,5 @@ TRANSACTIONS: st.SearchStrategy[Transaction] = st.one_of(
     REORDERINGS,
     CALENDARS,
     EXTENSIONS,
+    SEED_REPLACEMENTS,
 )

@@ -250,5 +250,5 @@ def test_a_body_id_covers_the_signatures_and_is_a_leaf_hash() -> None:
 
 
 def test_kinds_have_their_numbers_for_ever() -> None:
-    assert [kind_of(each) for each in EVERY_KIND] == [*range(1, 13), *range(14, 24)]
+    assert [kind_of(each) for each in EVERY_KIND] == [*range(1, 13), *range(14, 25)]
     assert {type(each) for each in EVERY_KIND} == set(KINDS)

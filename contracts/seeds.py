@@ -1,0 +1,74 @@
+"""The contract that replaces an account's seed, and the state keys that depend on the seed.
+
+The seed salts the account's leaf in the state tree and the AML findings of its payments. It is also
+part of the keys of its controls record and of its held instructions' first approvals. The controls
+record moves with the seed. The approvals cannot, because the state has no index of an account's
+instructions, so an `ApprovalSeeds` record lists the seeds under which they may be stored.
+"""
+
+from typing import Final
+
+from tallystick.contracts import outcomes
+from tallystick.contracts.authorization import may_replace_keys
+from tallystick.contracts.outcomes import Decision
+from tallystick.contracts.state import Account, WorkingSet, decode_record
+from tallystick.network.proofs.pending_records import (
+    APPROVAL_SEEDS_RECORD,
+    ApprovalSeeds,
+    approval_key,
+    approval_seeds_key,
+)
+from tallystick.network.wire import bounds
+from tallystick.network.wire.digest import Tag
+from tallystick.network.wire.transactions import ReplaceSeed
+
+_NEXT_SEED: Final = Tag(b"tallystick/seed")
+
+
+def replace_seed(working: WorkingSet, transaction: ReplaceSeed, sender: Account) -> Decision:
+    """Give an account a new seed. Its controls and its pending payments are unaffected.
+
+    The new seed is a hash of the old one and the transaction's random bytes, so it is secret from
+    any party that lacks either. A customer who replaces their own seed therefore cannot use it to
+    detect a restriction or to guess withheld findings.
+
+    Rejects with NOT_PERMITTED if `transaction.holder` does not exist, or the sender is neither that
+    account nor its bank's root account.
+    """
+    account_id = transaction.holder
+    holder = working.accounts[account_id]
+    if holder is None or not may_replace_keys(sender, holder):
+        return outcomes.NOT_PERMITTED
+    new_seed = _NEXT_SEED.hash(holder.seed + transaction.seed)[: len(transaction.seed)]
+    working.controls.move_account(account_id, new_seed)
+    _move_approval_seeds(working, account_id, holder, new_seed)
+    holder.seed = new_seed
+    working.changed[account_id] = holder
+    return outcomes.SETTLED
+
+
+def find_approval_key(working: WorkingSet, payer_id: bytes, payer: Account, digest: bytes) -> bytes:
+    """Return the state key of a held instruction's first approval, or the key for a new one."""
+    keys = [approval_key(digest, seed) for seed in _read_approval_seeds(working, payer_id, payer)]
+    return next((key for key in keys[:-1] if working.record(key) is not None), keys[-1])
+
+
+def _read_approval_seeds(
+    working: WorkingSet, account_id: bytes, account: Account
+) -> tuple[bytes, ...]:
+    stored = working.record(approval_seeds_key(account_id, account.seed))
+    record = decode_record(APPROVAL_SEEDS_RECORD, stored)
+    return (account.seed,) if record is None else record.seeds
+
+
+def _move_approval_seeds(
+    working: WorkingSet, account_id: bytes, account: Account, new_seed: bytes
+) -> None:
+    """Keep the seeds that approvals may be stored under, or drop them if nothing is pending."""
+    seeds = _read_approval_seeds(working, account_id, account)
+    working.delete(approval_seeds_key(account_id, account.seed))
+    if account.began > account.ended:
+        # If the list is full, new approvals keep using its last seed.
+        record = ApprovalSeeds(1, (*seeds, new_seed)[: bounds.APPROVAL_SEEDS_MAX])
+        key = approval_seeds_key(account_id, new_seed)
+        working.written[key] = APPROVAL_SEEDS_RECORD.encode(record)
