@@ -15,7 +15,8 @@ from typing import Final
 import msgspec
 
 from tallystick.network.proofs.json_format import receipt_from_bytes
-from tallystick.network.proofs.receipts import Outcome2, Receipt, Status
+from tallystick.network.proofs.postings import postings_of
+from tallystick.network.proofs.receipts import Outcome, Receipt, Status
 from tallystick.network.proofs.verification_result import Check
 from tallystick.network.proofs.verifier import Verifier
 from tallystick.network.wire.errors import OperationalError, Refused
@@ -217,17 +218,38 @@ def _proven(receipt: Receipt) -> Iterator[_Payment]:
     )
     legs: list[tuple[bytes, bytes, str, int]] = []
     if isinstance(transaction, Instruction):
-        legs = [(leg.debtor, leg.creditor, leg.asset, leg.amount_minor) for leg in transaction.legs]
+        legs = _instruction_legs(transaction, outcome)
     elif isinstance(transaction, MovesMoney | Seize):
         debtor = transaction.holder if isinstance(transaction, Seize) else outcome.account
         legs = [(debtor, transaction.creditor, transaction.asset, transaction.amount_minor)]
-    # A partial capture moves less than the signed amount.
-    moved = outcome.moved_minor if isinstance(outcome, Outcome2) else ()
-    legs += [(*leg[:3], minor) for leg, minor in zip(legs, moved, strict=False)]
     for debtor, creditor, asset, minor in legs:
         parties = {"payer": _Party(debtor.hex()), "payee": _Party(creditor.hex())}
         yield msgspec.structs.replace(bare, asset=asset, amount_minor=str(minor), **parties)
     yield bare
+
+
+def _instruction_legs(
+    instruction: Instruction, outcome: Outcome
+) -> list[tuple[bytes, bytes, str, int]]:
+    """Return (payer, payee, asset, amount) of the legs that an outcome covers.
+
+    A settled leg has the amount that moved, which after a partial capture is less than was signed.
+    The other side of a deal has its own outcome.
+    """
+    paid_minor = {
+        (posting.account, posting.asset): posting.in_minor
+        for posting in postings_of(instruction, outcome)
+    }
+    is_settled = outcome.status == Status.SETTLED
+    return [
+        (
+            leg.debtor,
+            leg.creditor,
+            leg.asset,
+            paid_minor.get((leg.creditor, leg.asset), 0) if is_settled else leg.amount_minor,
+        )
+        for leg in instruction.own_legs
+    ]
 
 
 def _require_small(path: Path, files: int, size: int) -> None:
