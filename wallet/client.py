@@ -122,10 +122,11 @@ class Wallet(PaymentRequestsMixin, DealsMixin, QueuesMixin, ControlsMixin, Holds
             watched=self.network.observers,
             behind=self.network.endpoints if self.network.balancers else (),
         )
-        self.reader = Reader(self.endpoints, self.checker, self.terms, now_ms)
         books = self.network.books_instances
         self.books = BooksClient(books, self.endpoints, self.checker, self.terms)
         """The client for the books service."""
+        archive = self.books.outcome if books else None
+        self.reader = Reader(self.endpoints, self.checker, self.terms, now_ms, archive)
         self.used_ids = UsedIds(self.endpoints, self.reader, self.checker, self.books)
         self.badges = Badges(self.endpoints, self.checker, self.digester, now_ms)
         self._earlier = IdempotencyCheck(self.reader, self.checker, self.used_ids)
@@ -516,7 +517,7 @@ class Wallet(PaymentRequestsMixin, DealsMixin, QueuesMixin, ControlsMixin, Holds
             NotSent: The arguments do not identify a transaction, or do not match `transaction`.
             NotFound: No node knows the transaction. The transaction may still be included in a
                 block until its deadline.
-            Archived: The responding nodes have pruned the transaction's block.
+            Archived: The nodes have pruned the transaction's block, and no books service has it.
             OutcomeUnknown: Polling timed out.
             Denied: The token is invalid or may not read this data.
             Untrusted: No node returned a valid proof.
@@ -542,7 +543,7 @@ class Wallet(PaymentRequestsMixin, DealsMixin, QueuesMixin, ControlsMixin, Holds
                     RejectReason.BAD_FIELD,
                     "the transaction does not match the given account, id or digest",
                 )
-        resolving = OutcomePoller(self.endpoints, self.checker, plain, ours, timeout_s)
+        resolving = OutcomePoller(self.endpoints, self.checker, self.reader, plain, ours, timeout_s)
         return before(await self.first_outcome(plain, await resolving.run()))
 
     async def close(self) -> None:

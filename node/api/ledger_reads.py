@@ -36,6 +36,7 @@ from tallystick.node.api.ports import AccountView, Ledger
 from tallystick.node.api.schemas import plain
 from tallystick.node.api.submission import body_of, read_body
 from tallystick.node.api.visibility import (
+    awaits_principal,
     check_account,
     check_ids,
     check_receipt,
@@ -44,7 +45,7 @@ from tallystick.node.api.visibility import (
     may_see_findings,
 )
 from tallystick.server import bounds
-from tallystick.server.auth.tokens import Scope
+from tallystick.server.auth.tokens import Principal, Scope
 from tallystick.server.http.middleware import PRINCIPAL
 from tallystick.server.http.parameters import path_bytes, query_bytes
 
@@ -98,8 +99,7 @@ async def receipt(request: web.Request) -> web.Response:
     reader = parts.node.reader
     place = (None if wanted is None else reader.locate_body(wanted)) or reader.locate(account, id_)
     if place is None:
-        check_ids(principal, account, reader.account(account))
-        if reader.pending(account, id_) is not None:
+        if _readable_pending(reader, principal, account, id_) is not None:
             raise _pruned_payment()
         reader.check_known(_deadline(request))
         raise Refused(
@@ -231,9 +231,7 @@ async def transaction(request: web.Request) -> web.Response:
         found = await request.app[TURNS].receipt(reader, place.height, place.index)
         check_receipt(reader, principal, found)
         return _model(_ordered(found))
-    record = reader.account(account)
-    check_ids(principal, account, record)
-    if (pending := reader.pending(account, id_)) is not None:
+    if (pending := _readable_pending(reader, principal, account, id_)) is not None:
         return _model(_still_pending(account, id_, pending))
     if not parts.waits(account, id_):
         reader.check_known(_deadline(request))
@@ -241,9 +239,22 @@ async def transaction(request: web.Request) -> web.Response:
             RejectReason.NOT_FOUND,
             "The transaction is neither on the certified ledger nor pending at this node.",
         )
-    check_account(principal, account, record)
+    check_account(principal, account, reader.account(account))
     waiting = schemas.TransactionResponse(account=account.hex(), id=id_.hex(), state="received")
     return _model(waiting)
+
+
+def _readable_pending(
+    reader: Ledger, principal: Principal, account: AccountId, id_: bytes
+) -> PendingRecord | None:
+    """Return the pending record of an id that has no local receipt, or None if there is none.
+
+    Raises `Refused` unless the principal may read the account or the payment awaits the principal.
+    """
+    record = reader.pending(account, id_)
+    if not awaits_principal(reader, principal, record):
+        check_ids(principal, account, reader.account(account))
+    return record
 
 
 def _pruned_payment() -> Refused:

@@ -1,8 +1,8 @@
 """Decides which accounts, receipts and state records a principal may read.
 
-`read:own` covers the accounts of the principal's participant and the receipts in which that
-participant pays or is paid. A token bound to accounts covers their records, their outgoing payments
-and their settled incoming payments.
+`read:own` covers the accounts of the principal's participant, and a token bound to accounts covers
+those. Each may read the accounts' records, their outgoing payments, their settled incoming
+payments, and the authorizations and deals to which they are a party.
 
 Account ids are derived from public numbers, so responses may distinguish another bank's account
 (403) from a nonexistent one (404). Payment ids can be guessed, so a response must never reveal
@@ -14,7 +14,7 @@ from typing import Final
 from tallystick.network.proofs.business_calendar import CALENDAR
 from tallystick.network.proofs.governance_records import ASSETS_KEY, RULES_KEY
 from tallystick.network.proofs.incoming_findings import INCOMING_HEAD_KEY
-from tallystick.network.proofs.pending_records import PENDING_RECORD, PendingState
+from tallystick.network.proofs.pending_records import PENDING_RECORD, PendingRecord, PendingState
 from tallystick.network.proofs.receipts import Cause, Receipt, Status, for_customer
 from tallystick.network.proofs.state_records import TIER_KEY, bank_of_key
 from tallystick.network.proofs.verifier import ACCOUNT_KEY
@@ -24,8 +24,6 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import (
     Attest,
     Instruction,
-    Payment,
-    Seize,
     Subject,
     Transaction,
     all_parties,
@@ -40,7 +38,6 @@ limits and statement dates. The records of limit rows are excluded, because they
 hidden rows.
 """
 
-_CONTROL_REASONS: Final = (RejectReason.DECLINED.number, RejectReason.LIMIT_EXCEEDED.number)
 _AWAITS_PARTY: Final = (PendingState.CAPTURE, PendingState.COUNTERPARTY)
 
 
@@ -103,10 +100,15 @@ def check_pending(
     if Scope.READ_ALL in principal.scopes or _owns_any(reader, principal, (payer,)):
         return
     record = None if value is None else PENDING_RECORD.decode_own(value)
-    is_open = record is not None and record.state in _AWAITS_PARTY
-    parties = all_parties(TRANSACTION.decode(record.instruction)) if record and is_open else ()
-    if not _owns_any(reader, principal, parties):
+    if not awaits_principal(reader, principal, record):
         raise Refused(RejectReason.FOREIGN_ACCOUNT)
+
+
+def awaits_principal(reader: Ledger, principal: Principal, record: PendingRecord | None) -> bool:
+    """Return whether `record` is an open authorization or deal that involves the principal."""
+    if record is None or record.state not in _AWAITS_PARTY:
+        return False
+    return _owns_any(reader, principal, all_parties(TRANSACTION.decode(record.instruction)))
 
 
 def check_receipt(
@@ -147,8 +149,7 @@ def _is_for_all_parties(principal: Principal, transaction: Transaction, found: R
         was_reserved = outcome.status == Status.HELD or outcome.cause != Cause.TRANSACTION
         awaits_party = transaction.is_authorization or transaction.counterparty is not None
         return was_reserved and awaits_party
-    is_confidential = isinstance(transaction, Payment | Seize) or outcome.reason in _CONTROL_REASONS
-    return not (principal.is_customer or is_confidential)
+    return False
 
 
 def may_see_attestations(principal: Principal) -> bool:

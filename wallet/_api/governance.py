@@ -57,7 +57,7 @@ from tallystick.wallet.core.change_plan import (
 from tallystick.wallet.core.outcomes import Outcome, Settled
 from tallystick.wallet.core.signed_transaction import Signed
 from tallystick.wallet.core.upgrade_readiness import Readiness
-from tallystick.wallet.errors import Denied, NotFound, NotSent, WalletError
+from tallystick.wallet.errors import Archived, Denied, NotFound, NotSent, WalletError
 from tallystick.wallet.reads.controls import read_controls
 from tallystick.wallet.submission.retry import Wait
 from tallystick.wallet.transport.network_file import NetworkFile, read_bounded
@@ -340,7 +340,7 @@ class GovernanceMixin(SubmissionMixin):
         digest = PaymentId(self.digester.digest(transaction))
         try:
             return isinstance(await self.reader.resolve(AccountId(endorser), digest, None), Settled)
-        except NotFound:
+        except (NotFound, Archived):  # an endorsement expires before its block can be pruned
             return False
 
     async def _writes_rows(self, entries: Sequence[Entry]) -> bool:

@@ -7,16 +7,18 @@ node has a newer one.
 """
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
 from decimal import Decimal
-from typing import Any, TypeVar
+from typing import Any, TypeAlias, TypeVar
 
 from tallystick.common.clock import unix_ms
 from tallystick.network.proofs.hex_repr import readable
 from tallystick.network.proofs.state_records import ProvenRecord, key_of
 from tallystick.network.proofs.validator_set import MemberSet
 from tallystick.network.wire.ids import AccountId, BodyId, PaymentId, TxDigest
+from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.wallet.core.outcomes import Interim, Outcome, Pending, ReceiptOutcome, Reference
 from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.errors import (
@@ -134,6 +136,12 @@ class NodeStatus:
     """The local time minus the timestamp of the node's latest block."""
 
 
+ReceiptArchive: TypeAlias = Callable[[AccountId, PaymentId, int], Awaitable[ReceiptOutcome | None]]
+"""Returns the verified outcome under an account's id as of at least a height, or None if the id is
+unused. The books service provides it for the blocks that the nodes have pruned.
+"""
+
+
 class Reader:
     """Queries nodes in turn until one returns a valid response. Each wallet has one."""
 
@@ -143,7 +151,9 @@ class Reader:
         checker: Checker,
         terms: Terms,
         now_ms: Callable[[], int] = unix_ms,
+        archive: ReceiptArchive | None = None,
     ) -> None:
+        self._archive = archive
         self._endpoints = endpoints
         self._checker = checker
         self._terms = terms
@@ -157,10 +167,57 @@ class Reader:
     async def resolve(self, account: AccountId, id_: PaymentId, digest: bytes | None) -> Outcome:
         """Return the verified outcome for (account, id), or `Pending` if it has no receipt yet.
 
+        If the nodes have pruned the transaction's block, its receipt comes from the archive.
+
         Raises:
-            NotFound: No node knows the transaction.
-            Archived: It may be in a block that the nodes have pruned.
+            NotFound: No server knows the transaction.
+            Archived: It may be in a pruned block, and the archive cannot tell.
         """
+        try:
+            outcome = await self._resolve_at_nodes(account, id_, digest)
+        except (Archived, Denied) as error:
+            # Without the block, a node cannot know that the caller was a party, and so refuses.
+            if isinstance(error, Denied) and error.reason is not RejectReason.FOREIGN_ACCOUNT:
+                raise
+            try:
+                archived = await self.archived_outcome(account, id_, digest)
+            except NotFound:
+                if isinstance(error, Archived):
+                    raise
+                archived = None
+            if archived is None:
+                raise error from None
+            return archived
+        if isinstance(outcome, Pending) and outcome.state == "waiting":
+            with suppress(NotFound):
+                if (archived := await self.archived_outcome(account, id_, digest)) is not None:
+                    return archived
+        return outcome
+
+    async def archived_outcome(
+        self, account: AccountId, id_: PaymentId, digest: bytes | None
+    ) -> ReceiptOutcome | None:
+        """Return a transaction's verified outcome from the archive, or None if it cannot tell.
+
+        Raises:
+            NotFound: The archive has caught up with the nodes, and the id is unused.
+        """
+        if self._archive is None:
+            return None
+        reached = await self.height(self._endpoints.patience.answer_s)
+        try:
+            outcome = await self._archive(account, id_, max(reached, self._checker.height))
+        except WalletError:
+            return None
+        if outcome is None and reached:
+            raise NotFound("No transaction with this id has been ordered.", hint=MAY_COME)
+        return (
+            outcome if outcome is not None and digest in (None, outcome.reference.digest) else None
+        )
+
+    async def _resolve_at_nodes(
+        self, account: AccountId, id_: PaymentId, digest: bytes | None
+    ) -> Outcome:
         path = f"{account.hex()}/{id_.hex()}"
         query = "" if digest is None else f"?digest={digest.hex()}"
         waits: list[Interim] = []

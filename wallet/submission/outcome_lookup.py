@@ -23,6 +23,7 @@ from tallystick.wallet.errors import (
     Untrusted,
     WalletError,
 )
+from tallystick.wallet.reads.node_reader import Reader
 from tallystick.wallet.submission.retry import receipt_path
 from tallystick.wallet.transport.endpoints import Endpoint, Endpoints, HttpAnswer, Silent
 from tallystick.wallet.transport.responses import Ordered, read_json
@@ -38,13 +39,16 @@ class OutcomePoller:
         self,
         endpoints: Endpoints,
         checker: Checker,
+        reader: Reader,
         transaction: Transaction,
         reference: Reference,
         timeout_s: float | None,
     ) -> None:
         self._endpoints = endpoints
         self._checker = checker
+        self._reader = reader
         self._transaction = transaction
+        self._is_pruned = False
         self._reference = reference
         self._give_up_s = None if timeout_s is None else time.monotonic() + timeout_s
         self._last = "no node responded"
@@ -57,6 +61,8 @@ class OutcomePoller:
                 outcome = await self._ask(endpoint)
                 if outcome is not None:
                     return outcome
+            if self._is_pruned and (outcome := await self._archived_outcome()) is not None:
+                return outcome
             if self._endpoints.closed:
                 raise OutcomeUnknown(
                     "The transaction's outcome is not known yet: the wallet was closed",
@@ -69,6 +75,15 @@ class OutcomePoller:
                 )
             await asyncio.sleep(pause_s if left_s is None else min(pause_s, left_s))
             pause_s = min(2 * pause_s, self._endpoints.patience.pause_s_max)
+
+    async def _archived_outcome(self) -> FinalOutcome | None:
+        """Return the final outcome from the books service, or None if it has none."""
+        ours = self._reference
+        try:
+            outcome = await self._reader.archived_outcome(ours.account, ours.id, ours.digest)
+        except NotFound:
+            return None
+        return None if isinstance(outcome, Interim) else outcome
 
     async def _ask(self, endpoint: Endpoint) -> FinalOutcome | None:
         """Return the verified outcome from one node, or None if it has no proof."""
@@ -92,6 +107,7 @@ class OutcomePoller:
 
     def _passed_over(self, endpoint: Endpoint, error: Exception) -> None:
         self._last = str(error)
+        self._is_pruned |= isinstance(error, Archived)
         if isinstance(error, NotFound | Archived):
             self._endpoints.well(endpoint)  # A negative response does not make the node unhealthy.
         elif isinstance(error, Silent):

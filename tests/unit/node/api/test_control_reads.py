@@ -180,6 +180,15 @@ async def test_a_payee_sees_what_awaits_it_but_no_review_and_no_rejection(api: A
     assert (await api.get("deal", "shop", **query))["value"] is not None
 
 
+async def test_payee_bank_cannot_read_transfer_rejected_for_lack_of_funds(api: Api) -> None:
+    lab = api.lab
+    fields = {"account": lab.customer, "creditor": lab.root(SHOP), "asset": "EUR"}
+    rejected = lab.ordered(BANK, Transfer, KEY, **fields, amount_minor=999)
+    assert (await api.get("transaction", "bank", rejected.id))["reason"] == "INSUFFICIENT_FUNDS"
+    for route in ("receipt", "transaction"):
+        assert await api.readers(route, rejected.id) == OWNERS
+
+
 async def test_a_state_proof_confirms_a_hold_to_a_payee_who_knows_the_id(api: Api) -> None:
     """Shows the limit that docs/concepts/privacy.md describes."""
     lab = api.lab
@@ -208,4 +217,7 @@ async def test_an_id_that_a_pending_record_holds_is_never_reported_as_unused(
     assert (state["state"], state["reason"]) == ("waiting", "AWAITING_CAPTURE")
     assert (await api.get("used_ids", "bank", began.id))["used"] == [began.id.hex()]
     assert await api.get("receipt", "stranger", began.id, **retry) == FOREIGN
+    assert await api.get("receipt", "shop", began.id) == "BELOW_SNAPSHOT"
+    assert await api.get("receipt", "shop", bytes(32)) == FOREIGN
+    assert await api.readers("transaction", began.id) == PARTIES
     assert await api.readers("pending", began.id) == PARTIES
