@@ -10,6 +10,7 @@ from tallystick.contracts.deadlines import (
     reserved_since_ms,
     settle_by_passed,
 )
+from tallystick.contracts.execution_cost import work_of
 from tallystick.contracts.genesis_state import first_state
 from tallystick.contracts.state import (
     Account,
@@ -21,7 +22,7 @@ from tallystick.contracts.state import (
     asset_key,
     participant_key,
 )
-from tallystick.contracts.state_machine import check_block, execute_block, work_of
+from tallystick.contracts.state_machine import check_block, execute_block
 
 __all__ = [
     "Account",

@@ -11,6 +11,7 @@ Stopping consensus at the end of an epoch is handled in `tallystick.consensus` a
 
 from tallystick.contracts import outcomes
 from tallystick.contracts.authorization import ROOT_SERIAL
+from tallystick.contracts.execution_cost import WORK_CHECKPOINT_KEY
 from tallystick.contracts.outcomes import Decision
 from tallystick.contracts.roles import is_governor, record_governor_activity
 from tallystick.contracts.state import (
@@ -83,6 +84,7 @@ def change_members(working: WorkingSet, change: ChangeMembers, _: Account) -> De
         return outcomes.MEMBER_COUNT
     if len(now.spares) + len(change.spares) > bounds.SPARES_MAX:
         return outcomes.TOO_MANY_SPARES
+    working.meter.work += WORK_CHECKPOINT_KEY * len(change.checkpoint_keys[1:])
     if not _may_sign_checkpoints(now, change.checkpoint_keys, len(change.joining)):
         return outcomes.BAD_CHECKPOINT_KEY
     record_governor_activity(working)

@@ -7,6 +7,7 @@ The Merkle tree over the records is in `tallystick.network.proofs`, and the stat
 not yet final is in `tallystick.node.core`. The individual contracts enforce permissions.
 """
 
+from bisect import bisect_left
 from collections.abc import Callable, Sequence
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass
@@ -25,7 +26,9 @@ from tallystick.contracts.aml.rolling_window import Window, hour_of
 from tallystick.contracts.deadlines import id_reserved_ms, reserved_since_ms
 from tallystick.contracts.protocol_levels import LEVEL_KEY, Level, level_in
 from tallystick.contracts.queue_book import QueueBook
+from tallystick.contracts.work_meter import QUEUE_BYTES_PER_UNIT, WorkMeter
 from tallystick.network.proofs.hold_records import WaitingRecord
+from tallystick.network.proofs.queue_records import QUEUE
 from tallystick.network.wire import bounds
 from tallystick.network.wire.blocks import Hash
 from tallystick.network.wire.codec import Codec
@@ -209,7 +212,9 @@ def _with(entries: tuple[tuple[str, T], ...], code: str, value: T) -> tuple[tupl
     """
     if len(entries) == 1 and entries[0][0] == code:  # the common case
         return ((code, value),)
-    return tuple(sorted({**dict(entries), code: value}.items(), key=itemgetter(0)))
+    index = bisect_left(entries, code, key=itemgetter(0))
+    is_present = index < len(entries) and entries[index][0] == code
+    return (*entries[:index], (code, value), *entries[index + is_present :])
 
 
 class Asset(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
@@ -431,6 +436,8 @@ class BlockResult:
     passes: Sequence[PassReport] = ()
     incoming: bytes = b""
     """The encoded `IncomingBatch`, or empty bytes if no payee's rule reported or rejected."""
+    work: int = 0
+    """The metered work of the whole block, or 0 at a level without a meter. It is not state."""
 
 
 class WorkingAccounts(dict[bytes, Account | None]):
@@ -439,16 +446,22 @@ class WorkingAccounts(dict[bytes, Account | None]):
     The value is None if the account does not exist.
     """
 
-    def __init__(self, state: StateReader) -> None:
+    def __init__(self, state: StateReader, meter: WorkMeter) -> None:
         super().__init__()
+        self._meter = meter
         self.before: dict[bytes, Account | None] = {}
         """The unmodified accounts from the parent state."""
         self._read = state.account
 
     def __missing__(self, name: bytes) -> Account | None:
         before = self.before[name] = self._read(name)
-        found = self[name] = None if before is None else before.copy()
-        return found
+        if before is None:
+            self[name] = None
+            return None
+        if len(before.balances) > 2:  # a transaction's own cost covers accounts with two assets
+            self._meter.work += len(before.balances) + len(before.sent)
+        account = self[name] = before.copy()
+        return account
 
 
 class WorkingAssets(dict[str, Asset | None]):
@@ -466,6 +479,25 @@ class WorkingAssets(dict[str, Asset | None]):
         return found
 
 
+class MeteredState:
+    """A `StateReader` that charges a block for each record that it reads."""
+
+    def __init__(self, state: StateReader, meter: WorkMeter) -> None:
+        self.account, self.taken = state.account, state.taken
+        self.rejected_without_id, self.consumed = state.rejected_without_id, state.consumed
+        self._read, self._meter = state.record, meter
+
+    def record(self, key: bytes, /) -> bytes | None:
+        return self._meter.charge_record(self._read(key))
+
+    def queue_record(self, key: bytes, /) -> bytes | None:
+        """Read a record for `QueueBook`, which decodes each queue once and caches the rest."""
+        value = self._read(key)
+        if value is not None and key.startswith(QUEUE):
+            self._meter.work += len(value) // QUEUE_BYTES_PER_UNIT
+        return value
+
+
 Assess: TypeAlias = Callable[["WorkingSet", int, bytes, bool], Assessment]
 """Looks up the attestations about a payment; see `attestations.assessment_of`."""
 
@@ -476,7 +508,8 @@ class WorkingSet:
     def __init__(
         self, state: StateReader, block: BlockInput, assess: Assess = lambda *_: NOT_ASSESSED
     ) -> None:
-        self.state = state
+        self.meter = WorkMeter()
+        self.state = MeteredState(state, self.meter)
         self.level = level_of(state)
         """The protocol level under which the block executes."""
         self.judge = AML_EVALUATORS[self.level.aml]
@@ -490,7 +523,7 @@ class WorkingSet:
         self.id_reserved_ms = id_reserved_ms(block.parameters)
         self.hour = hour_of(block.time_ms)
         self.rules = active_rules(state.record(RULES_KEY), block.height)
-        self.accounts = WorkingAccounts(state)
+        self.accounts = WorkingAccounts(state, self.meter)
         self.changed: dict[bytes, Account] = {}
         """The accounts that the block has changed. Contracts must add every account that they
         modify.
@@ -514,9 +547,9 @@ class WorkingSet:
         """All other records written so far in this block, by key. None means deleted."""
         self.ending: list[PendingResolution | EndingInstruction] = []
         """The pending payments that this block has ended so far."""
-        self.controls = Controls(self, partial(assess, self), state.record)
+        self.controls = Controls(self, partial(assess, self), state.record, self.meter)
         """The limit rows, customers and restrictions. Use only if `level.controls` is set."""
-        self.queues = QueueBook(state.record, block.time_ms)
+        self.queues = QueueBook(self.state.queue_record, block.time_ms)
         """The banks' queues and the calendars. Use only if `level.queues` is set."""
 
     def versions(self) -> list[tuple[Account | None, Account]]:
@@ -562,7 +595,9 @@ class WorkingSet:
 
         Do not use this for records that have a dedicated attribute, such as accounts and assets.
         """
-        return self.written[key] if key in self.written else self.state.record(key)
+        if key in self.written:
+            return self.meter.charge_record(self.written[key])
+        return self.state.record(key)
 
     def delete(self, key: bytes) -> None:
         """Delete a record. One that this block created leaves no trace."""

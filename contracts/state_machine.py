@@ -12,6 +12,7 @@ roots are in `tallystick.network.proofs`.
 
 from collections.abc import Callable, Sequence
 from collections.abc import Set as AbstractSet
+from dataclasses import replace
 from functools import partial
 from typing import Any, Final
 
@@ -21,6 +22,15 @@ from tallystick.contracts.attestations import assessment_of, attest
 from tallystick.contracts.authorization import meets_threshold
 from tallystick.contracts.block_end import expire_overdue, settle_resolved
 from tallystick.contracts.deadlines import deadline_error, orderable_until, reserved_since_ms
+from tallystick.contracts.execution_cost import (
+    PLAIN_PAYMENTS,
+    WORK_SIGNATURE,
+    WORK_TRANSACTION,
+    charge_endings,
+    charge_transaction,
+    transaction_budget,
+    work_of_all,
+)
 from tallystick.contracts.governance import change
 from tallystick.contracts.holds import decide, expire_entries, is_still_held
 from tallystick.contracts.incoming_log import extend_log
@@ -65,58 +75,9 @@ from tallystick.network.proofs.receipts import INTERIM
 from tallystick.network.wire.errors import broken
 from tallystick.network.wire.reason_codes import BY_NUMBER, RejectReason
 from tallystick.network.wire.transactions import (
-    ActivateSpare,
-    Appoint,
-    Change,
-    ChangeMembers,
-    ChangePolicy,
-    Decide,
-    ExtendDay,
-    Instruction,
-    LinkCustomer,
-    ManageQueue,
-    OpenAccount,
-    Payment,
     RaiseLevel,
-    ReplaceKeys,
-    ReplaceSeed,
-    Resolve,
-    Restrict,
-    Seize,
-    SetCalendar,
-    Transaction,
-    Transfer,
 )
 from tallystick.network.wire.transactions.codec import KIND_OF
-
-WORK_SIGNATURE: Final = 10
-"""The execution cost of verifying one signature (about 40 µs). One cost unit is about 4 µs."""
-WORK_RECORD: Final = 2
-"""The execution cost of reading, updating and hashing one state record."""
-WORK_KEY: Final = 1
-"""The execution cost of parsing one new public key."""
-
-WORK_VOTE_KEYS: Final = 32
-"""The cost of checking one vote key (about 130 µs), in units of `WORK_KEY`."""
-
-WORK_CHECKPOINT_KEY: Final = 750
-"""The cost of verifying a checkpoint key's proof of possession (about 3 ms), in `WORK_KEY` units.
-
-A validator set change is charged once, however many keys it contains. Multiple keys are verified
-only for the governor, and a charge per key would let any sender fill a block with one transaction.
-"""
-
-WORK_LIMITS: Final = 2_000
-"""The cost of updating and reloading a record of 1,000 limits (about 8 ms), in `WORK_KEY` units."""
-
-WORK_PAYMENT_ENDS: Final = 16
-"""The cost of resolving a held payment (about 60 µs), in units of `WORK_KEY`.
-
-This covers reading the payment, moving its funds and writing its outcome.
-"""
-
-WORK_LEG: Final = 8
-"""The cost of one leg of an instruction, with its payee's controls, in units of `WORK_KEY`."""
 
 _INTERIM: Final = int(min(INTERIM))
 
@@ -174,63 +135,6 @@ def kinds_of(level: Level) -> AbstractSet[type]:
     (`RaiseLevel`) is always allowed and is not listed.
     """
     return frozenset(_EXECUTED_BY[level.number])
-
-
-def work_of(transaction: Transaction) -> int:
-    """Return the execution cost of a transaction, which depends only on its bytes."""
-    keys = 0 if type(transaction) in _PAYS else _new_keys(transaction)
-    return _work(1, len(transaction.witnesses), keys)
-
-
-def work_of_all(transactions: Sequence[Transaction]) -> int:
-    """Return the total execution cost of `transactions`.
-
-    This is faster than summing `work_of`, because most transactions are payments and add no keys.
-    """
-    signatures = sum([len(each.witnesses) for each in transactions])
-    keys = sum([_new_keys(each) for each in transactions if type(each) not in _PAYS])
-    return _work(len(transactions), signatures, keys)
-
-
-def _work(transactions: int, signatures: int, keys: int) -> int:
-    """Return the execution cost of a given number of transactions, signatures and new keys. Each
-    transaction is charged for two state records.
-    """
-    return WORK_SIGNATURE * signatures + 2 * WORK_RECORD * transactions + WORK_KEY * keys
-
-
-_PAYS: Final = frozenset((Transfer, Payment))
-
-
-def _new_keys(transaction: Transaction) -> int:
-    """Return the extra execution cost that depends on a transaction's type, such as for registering
-    new keys. The unit is the cost of one key (`WORK_KEY`).
-    """
-    if isinstance(transaction, OpenAccount | ReplaceKeys):
-        return len(transaction.keys)
-    if isinstance(transaction, ChangeMembers | ActivateSpare):
-        joining = len(transaction.joining) if isinstance(transaction, ChangeMembers) else 1
-        return WORK_VOTE_KEYS * joining + WORK_CHECKPOINT_KEY * bool(transaction.checkpoint_keys)
-    if isinstance(transaction, RaiseLevel):
-        return WORK_VOTE_KEYS * len(transaction.ready)
-    if isinstance(transaction, Change | ChangePolicy):
-        single = len(transaction.tiers) + len(transaction.assets) + len(transaction.roles)
-        sets = len(transaction.limit_sets) if isinstance(transaction, ChangePolicy) else 0
-        return WORK_RECORD * single + WORK_LIMITS * bool(transaction.limits) + WORK_LEG * sets
-    if isinstance(transaction, Decide | Restrict | Seize):
-        return WORK_PAYMENT_ENDS
-    if isinstance(transaction, LinkCustomer):
-        return WORK_LEG * len(transaction.holders)
-    if isinstance(transaction, Instruction):
-        # The sender also pays for the end of a pending instruction, which any account can cause.
-        return 2 * WORK_PAYMENT_ENDS + WORK_LEG * len(transaction.legs)
-    if isinstance(transaction, Resolve | ManageQueue | ExtendDay | ReplaceSeed):
-        return 2 * WORK_PAYMENT_ENDS
-    if isinstance(transaction, SetCalendar):
-        return 2 * WORK_PAYMENT_ENDS + WORK_RECORD * len(transaction.days)
-    if isinstance(transaction, Appoint):
-        return WORK_RECORD * (len(transaction.deciders) + len(transaction.two_above))
-    return 0
 
 
 def check_block(state: StateReader, block: BlockInput) -> RejectReason | None:
@@ -301,6 +205,9 @@ def _ordering_fault(
 def execute_block(state: StateReader, block: BlockInput) -> BlockResult:
     """Execute a block that passed `check_block`, and return its state changes and outcomes.
 
+    From level 7, execution stops at the first transaction that the block's budget no longer covers.
+    The result is then that of a block of the earlier transactions, as many as it has `reasons`.
+
     The result is deterministic: the same state and block give the same result on every node. Raises
     only `InvariantError`, which indicates a bug.
     """
@@ -312,7 +219,11 @@ def execute_block(state: StateReader, block: BlockInput) -> BlockResult:
         if level.lapses:
             entries_max = 0
         level, contracts = LEVELS[1], _RAISING
-    made = [_decide(working, checked, contracts) for checked in block.transactions]
+    if level.cost == 1:
+        made = [_decide(working, checked, contracts) for checked in block.transactions]
+    else:
+        made = _decide_within_budget(working, block, contracts)
+        block = replace(block, transactions=block.transactions[: len(made)])
     consumed, rejected = consume(block, made)
     held_expiry = HeldPaymentExpiry(len(working.ending), partial(is_still_held, working))
     windows, closing = window_records(state, block, consumed, entries_max, held_expiry)
@@ -322,6 +233,8 @@ def execute_block(state: StateReader, block: BlockInput) -> BlockResult:
         expire_overdue(working, entries_max)
     ended = settle_resolved(working)
     passes = run_passes(working, block) if level.queues else []
+    if level.cost > 1:
+        charge_endings(working)
     ended += settle_resolved(working, len(ended))
     incoming = extend_log(working) if level.controls and (made or ended) else b""
     records = working.records()
@@ -343,10 +256,27 @@ def execute_block(state: StateReader, block: BlockInput) -> BlockResult:
         ended=tuple(ended),
         passes=tuple(passes),
         incoming=incoming,
+        work=0 if level.cost == 1 else working.meter.work,
     )
+    _check_result(state, block, result, working, level, made)
+    return result
+
+
+def _check_result(
+    state: StateReader,
+    block: BlockInput,
+    result: BlockResult,
+    working: WorkingSet,
+    level: Level,
+    decisions: Sequence[Decision],
+) -> None:
+    """Raise `InvariantError` if a block that ran under `level` has broken an invariant."""
+    records = result.records
     check_records(records, level_in(records[LEVEL_KEY]) if LEVEL_KEY in records else working.level)
     interim = [
-        block.transactions[at].digest for at, each in enumerate(made) if each.status >= _INTERIM
+        block.transactions[index].digest
+        for index, decision in enumerate(decisions)
+        if decision.status >= _INTERIM
     ]
     check_supply(working.versions(), working.issued, check_waiting(state, result, interim))
     check_consumed_once(result, len(block.transactions))
@@ -356,7 +286,24 @@ def execute_block(state: StateReader, block: BlockInput) -> BlockResult:
         check_legs(state, block, result)
     if level.queues:
         check_queues(state, result)
-    return result
+
+
+def _decide_within_budget(
+    working: WorkingSet, block: BlockInput, contracts: _Contracts
+) -> list[Decision]:
+    """Execute transactions until the block's budget is spent. The first one always runs."""
+    meter, budget = working.meter, transaction_budget(block.parameters)
+    decisions = []
+    for checked in block.transactions:
+        transaction, decision = checked.transaction, _decide(working, checked, contracts)
+        decisions.append(decision)
+        if type(transaction) in PLAIN_PAYMENTS and not decision.reason:
+            meter.work += WORK_TRANSACTION + WORK_SIGNATURE * len(transaction.witnesses)
+        else:
+            charge_transaction(working, transaction)
+        if meter.work >= budget:
+            break
+    return decisions
 
 
 def _decide(working: WorkingSet, checked: CheckedTransaction, contracts: _Contracts) -> Decision:

@@ -1,5 +1,6 @@
 """A block's working copy of one account's or customer's controls record."""
 
+from bisect import bisect_left
 from collections.abc import Callable
 from operator import itemgetter
 from typing import Final, TypeAlias
@@ -77,6 +78,10 @@ class ControlState(Struct, array_like=True, tag=1, gc=False):
                 if (theirs := flows[flow]) is not None:
                     start_rings(self.flows(asset), flow, 0, time_ms).absorb(theirs, time_ms)
 
+    def count_counters(self) -> int:
+        """Return the number of counters that `adopt` adds to a customer for this account."""
+        return sum(tally is not None for _, flows in self.counters for tally in flows[:DEFERRED])
+
     def restriction(self, by_authority: bool, reference: bytes) -> Restriction | None:
         """Return the bank's or the authority's restriction with this reference, if any."""
         wanted = by_authority, reference
@@ -148,6 +153,8 @@ def _added(amounts: _Amounts, asset: str, change_minor: int) -> _Amounts:
     if len(amounts) == 1 and amounts[0][0] == asset:  # the common case
         total_minor = amounts[0][1] + change_minor
         return ((asset, total_minor),) if total_minor else ()
-    changed = dict(amounts)
-    changed[asset] = changed.get(asset, 0) + change_minor
-    return tuple(sorted([each for each in changed.items() if each[1]]))
+    index = bisect_left(amounts, (asset,))
+    is_present = index < len(amounts) and amounts[index][0] == asset
+    total_minor = change_minor + (amounts[index][1] if is_present else 0)
+    entry = ((asset, total_minor),) if total_minor else ()
+    return amounts[:index] + entry + amounts[index + is_present :]

@@ -18,6 +18,13 @@ from tallystick.contracts.aml.measures.definition import Attempt
 from tallystick.contracts.aml.profile import STOPS_CREDITS, Profile, RowFinding
 from tallystick.contracts.aml.rule_outcome import HOLD, REJECT
 from tallystick.contracts.aml.rule_sets import NO_RULES, Policy, policy_of
+from tallystick.contracts.work_meter import (
+    CONTROLS_BYTES_PER_UNIT,
+    WORK_COUNTER,
+    WORK_FINDING,
+    WORK_PROFILE,
+    WorkMeter,
+)
 from tallystick.network.proofs.control_records import (
     CONTROLS,
     IncomingFinding,
@@ -87,6 +94,7 @@ class Controls:
         ledger: LedgerView,
         assess: Callable[[int, bytes, bool], Assessment],
         parent_record: Callable[[bytes], bytes | None] | None = None,
+        meter: WorkMeter | None = None,
     ) -> None:
         """Create the view. `assess` implements `Surroundings.assessment`.
 
@@ -94,6 +102,7 @@ class Controls:
         with `parent_record`, if that is faster than `ledger.record`.
         """
         self.time_ms = ledger.time_ms
+        self.meter = meter or WorkMeter()
         self.profiles: dict[tuple[bytes, str], Profile | None] = _Lazy(self._profile)
         """By account id and asset code. None for an account that has no controls in the asset."""
         self.unchecked: dict[str, dict[bytes, int | None]] = _Lazy(self._unchecked_in)
@@ -138,6 +147,10 @@ class Controls:
         """Return the modifiable controls of a bank's customer."""
         return self._state(customer_key(bank, customer))
 
+    def preload(self, account_id: bytes) -> None:
+        """Load an existing account's controls and its customer's, which charges for them."""
+        self._customer_of(account_id)
+
     def full_profile(self, name: bytes, asset: str) -> Profile:
         """Return an account's profile even if it has no controls yet, so as to add some."""
         self.unchecked[asset].pop(name, None)
@@ -162,6 +175,7 @@ class Controls:
         customer = self.of_customer(self._account(name).participant, pseudonym)
         own.customer = pseudonym
         customer.adopt(name, own, self.time_ms)
+        self.meter.work += WORK_COUNTER * own.count_counters()
         for asset in {*assets, *self._promised[name]}:
             customer.add_holdings(asset, self.holdings_of(name, asset))
         self.invalidate()
@@ -307,6 +321,7 @@ class Controls:
         return True
 
     def _record_incoming(self, profile: Profile, credit: Credit, finding: IncomingFinding) -> None:
+        self.meter.work += WORK_FINDING
         profile.own.record_incoming(finding)
         self.incoming.append((credit, finding))
 
@@ -341,8 +356,12 @@ class Controls:
         found = self._states.get(key)
         if found is None:
             stored = self._stored[key] = self._read(key)
-            found = self._states[key] = ControlState() if stored is None else decode_state(stored)
+            found = self._states[key] = ControlState() if stored is None else self._decode(stored)
         return found
+
+    def _decode(self, stored: bytes) -> ControlState:
+        self.meter.work += 1 + len(stored) // CONTROLS_BYTES_PER_UNIT
+        return decode_state(stored)
 
     def _policies_in(self, asset: str) -> dict[int, Policy]:
         record = self._ledger.record
@@ -360,7 +379,7 @@ class Controls:
         if key in self._states:
             return self._states[key].unchecked_minor(asset, self.time_ms)
         stored = self._read(key)
-        return 0 if stored is None else decode_state(stored).unchecked_minor(asset, self.time_ms)
+        return 0 if stored is None else self._decode(stored).unchecked_minor(asset, self.time_ms)
 
     def _profile(self, place: tuple[bytes, str]) -> Profile | None:
         name, asset = place
@@ -376,4 +395,5 @@ class Controls:
         customer, rings = None, rules.rings
         if own.customer:
             customer, rings = self.of_customer(bank, own.customer), rings + policy.customer_rings
+        self.meter.work += WORK_PROFILE + len(rules.rules) * bool(own.limits)
         return Profile(self, (bank, name, asset), own, customer, rules, rings)

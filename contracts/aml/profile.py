@@ -21,6 +21,7 @@ from tallystick.contracts.aml.measures import Source
 from tallystick.contracts.aml.measures.definition import Attempt
 from tallystick.contracts.aml.rule_outcome import ALLOW, REJECT
 from tallystick.contracts.aml.rule_sets import ACCOUNT, Rings, Rule, RuleSet
+from tallystick.contracts.work_meter import WORK_COUNTER, WorkMeter
 from tallystick.network.proofs.governance_records import SCORE_MAX
 from tallystick.network.wire.bounds import AMOUNT_MINOR_MAX
 from tallystick.network.wire.transactions.controls import (
@@ -47,6 +48,7 @@ class Surroundings(Protocol):
     """What a profile reads beyond its own account's and customer's controls."""
 
     time_ms: int
+    meter: WorkMeter
 
     def holdings_of(self, name: bytes, asset: str) -> int: ...
 
@@ -106,6 +108,7 @@ class Profile:
             tally = self.scopes[scope][flow]
             if tally is None or ring_bits & ~tally.ring_bits:
                 start_rings(self.scopes[scope], flow, ring_bits, time_ms)
+                around.meter.work += WORK_COUNTER
 
     # -- Evaluation --------------------------------------------------------------------------------
 
@@ -131,6 +134,7 @@ class Profile:
         """Evaluate one side's rules. A finding's headroom assumes that the payment settles."""
         findings: list[RowFinding] = []
         verdict = RowVerdict(findings)
+        self._around.meter.work += len(rules)
         for rule in rules:
             row, observed = rule.row, self.observe(rule, attempt)
             if observed is None:
@@ -161,6 +165,7 @@ class Profile:
         """Return whether an incoming payment meets no restriction and triggers no row."""
         if self.flags:
             return False
+        self._around.meter.work += len(self.rules.incoming) // 2
         for rule in self.rules.incoming:
             observed = self.observe(rule, attempt)
             if observed is None or observed > rule.allowed_max:

@@ -87,6 +87,12 @@ APPROVAL_SEEDS_MAX = 8
 Ending a held instruction reads one record for each of them.
 """
 
+LINKED_COUNTERS_MAX = 512
+"""The maximum counters that one link adds to a customer, from protocol level 7.
+
+An account has up to three per asset, so a single account can always be linked.
+"""
+
 RESTRICTIONS_MAX = 16
 """The maximum restrictions on one account or customer, from the bank and the authority each."""
 
@@ -95,6 +101,12 @@ INCOMING_FINDINGS_MAX = 16
 
 BLOCK_TRANSACTIONS_MAX = 4_096
 """The maximum transactions per block. It keeps a proposal of 32-byte ids below 132 kB."""
+
+BLOCK_WORK_MAX = 60_000
+"""The most of `block_work_max` that a block's transactions can use, from protocol level 7.
+
+It admits `BLOCK_TRANSACTIONS_MAX` transfers, and keeps every block below a third of a frame.
+"""
 
 BLOCK_OUTCOMES_MAX = 3 * BLOCK_TRANSACTIONS_MAX
 """The maximum outcomes per block.

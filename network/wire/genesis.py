@@ -77,7 +77,7 @@ class Parameters(Struct, array_like=True, frozen=True, forbid_unknown_fields=Tru
     pipeline: Annotated[int, Meta(ge=1, le=bounds.PIPELINE_MAX)] = 2
     block_transactions_max: Annotated[int, Meta(ge=1, le=bounds.BLOCK_TRANSACTIONS_MAX)] = 2_000
     block_work_max: Annotated[int, Meta(ge=10, le=1_000_000)] = 40_000
-    """The maximum execution cost of a block; see `tallystick.contracts.state_machine.work_of`."""
+    """The maximum execution cost of a block; see `tallystick.contracts.execution_cost`."""
     checkpoint_blocks: Annotated[int, Meta(ge=10, le=1_000_000)] = 100
     """The checkpoint interval in blocks.
 

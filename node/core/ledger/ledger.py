@@ -225,12 +225,15 @@ class Ledger:
         """Execute a block on top of its parent and return the result, which is kept in memory until
         the block is finalized or discarded.
 
-        The same arguments produce the same block hash on every node and in every release.
+        The same arguments produce the same block hash on every node and in every release. From
+        level 7, the block has only the transactions that its budget covers (`Layer.bodies`), so a
+        proposal with more of them gets a different header.
         """
         above = None if parent == self.link else self.layers[parent]
         block = self._input(parent, time_ms, bodies)
         self.state.accounts.fetch(_parties_in(bodies))
         changes = execute_block(LayeredState(self.state, above), block)
+        bodies = bodies[: len(changes.reasons)]
         rows, leaves = rows_and_leaves(changes, block.height)
         state = self.state.map.layer(above.state if above is not None else None, leaves)
         transactions = Tree([body.body_id for body in bodies])

@@ -7,15 +7,16 @@ delay another bank's payment for long. `node.core.mempool.admission` validates t
 `node.core.mempool.client_waiters` tracks the clients that wait for them.
 """
 
-from collections.abc import Callable, Collection, Container, Iterable, Mapping
+from collections.abc import Callable, Collection, Container, Iterable, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field
 from itertools import islice
 
 from msgspec import Struct
 
+from tallystick.contracts.execution_cost import work_of
 from tallystick.contracts.protocol_levels import LEVELS
-from tallystick.contracts.state_machine import kinds_of, work_of
+from tallystick.contracts.state_machine import kinds_of
 from tallystick.network.wire.bounds import TIME_MS_MAX
 from tallystick.network.wire.ids import BodyId, NodeId
 from tallystick.network.wire.transactions import RaiseLevel
@@ -115,6 +116,10 @@ class Mempool:
     """The previous generation of `_gone`."""
     _next_expiry_ms: int = 0
     """A lower bound on the deadlines of all pending transactions."""
+    _turns: dict[int, int] = field(default_factory=dict)
+    """While blocks run out of budget, the order in which banks were last served."""
+    _fitted: int = 0
+    """The number of transactions in this node's last block if it ran out of budget, else 0."""
 
     def __len__(self) -> int:
         return len(self._all)
@@ -279,6 +284,9 @@ class Mempool:
         digests: set[bytes] = set()
         work = 0
         queues = {bank: iter(queue) for bank, queue in self._queues().items()}
+        if self._fitted:
+            queues = dict(sorted(queues.items(), key=lambda entry: self._turns.get(entry[0], 0)))
+            transactions_max = min(transactions_max, max(2 * self._fitted, len(queues)))
         share = 1  # one per bank first, so that expensive transactions cannot crowd out a bank
         while queues and len(taken) < transactions_max:
             work_share = max(1, (work_max - work) // len(queues))
@@ -300,6 +308,22 @@ class Mempool:
                         del queues[bank]
             share = max(1, (transactions_max - len(taken)) // max(1, len(queues)))
         return self._claimed(taken)
+
+    def end_block(self, included: Sequence[CheckedBody], left_out: Sequence[CheckedBody]) -> None:
+        """Take back the selected transactions that a new block's budget did not cover.
+
+        The next block then starts with the banks that have waited longest for a turn. Otherwise a
+        bank whose transactions each use a whole budget would go first for as long as its are the
+        oldest.
+        """
+        self._fitted = len(included) if left_out else 0
+        if not left_out:
+            self._turns.clear()
+            return
+        turn = max(self._turns.values(), default=0) + 1
+        self._turns |= {self.bank(self._all[body.body_id]): turn for body in included}
+        free = self._free.keys() | {body.body_id for body in left_out}
+        self._free = {body_id: waiting for body_id, waiting in self._all.items() if body_id in free}
 
     def _queues(self) -> dict[int, list[PendingTransaction]]:
         """Return each bank's unproposed transactions, oldest first. Banks are ordered by their

@@ -51,7 +51,9 @@ class BlockBuilder:
         except InvariantError as error:
             step.trace("poison-block", height=wish.height, error=str(error))
             return None
-        return engine_api.BlockMade(parent, block_of(layer.data()), len(taken))
+        left_out = bodies[len(layer.bodies) :]
+        self.pool.end_block(layer.bodies, left_out)
+        return engine_api.BlockMade(parent, block_of(layer.data()), len(taken) - len(left_out))
 
     def _orderable(
         self, bodies: list[CheckedBody], state: LayeredState, time_ms: int

@@ -15,7 +15,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 
 from tallystick.consensus.engine_api import CensorshipDetected, Engine
-from tallystick.contracts.state_machine import work_of
+from tallystick.contracts.execution_cost import work_of
 from tallystick.network.wire.genesis import Parameters
 from tallystick.network.wire.ids import BodyId
 from tallystick.node.core.events import CheckedBody

@@ -2,7 +2,8 @@
 account.
 """
 
-from tallystick.contracts.state_machine import check_block, work_of
+from tallystick.contracts.execution_cost import work_of
+from tallystick.contracts.state_machine import check_block
 from tallystick.network.wire.ids import AccountId, ParticipantId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import ReplaceKeys

@@ -100,6 +100,7 @@ class Replay:
         if fault is not None:
             raise AssertionError(f"block {block.height} is not valid: {fault}")
         result = execute_block(self, block)
+        assert len(result.reasons) == len(raws), f"block {block.height} exceeds its budget"
         self.height = block.height
         self.keep(result, time_ms, *raws)
         return result
@@ -138,6 +139,7 @@ class Replay:
             sorted(result.consumed.items()),
             None if opens is None else EPOCH_MEMBERS.encode(opens),
             result.rekeyed,
+            *filter(None, [result.work]),
         )
         self.digest = sha256(msgspec.msgpack.encode(everything)).digest()
 

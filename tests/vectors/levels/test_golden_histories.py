@@ -9,10 +9,10 @@ from msgspec.structs import replace
 
 from tallystick.contracts import expiry_index
 from tallystick.contracts.aml.evaluation import AML_EVALUATORS
+from tallystick.contracts.execution_cost import work_of
 from tallystick.contracts.protocol_levels import LEVELS, level_digest
 from tallystick.contracts.queues import netting, schedule
 from tallystick.contracts.receipt_leaves import LEAVES
-from tallystick.contracts.state_machine import work_of
 from tallystick.network.proofs import aml_findings
 from tallystick.network.wire import bounds
 from tallystick.network.wire.errors import Refused

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from tallystick.contracts.state_machine import work_of
+from tallystick.contracts.execution_cost import work_of
 from tallystick.network.wire.ids import BodyId, NodeId
 from tallystick.network.wire.transactions.codec import body_id
 from tallystick.node.core.events import CheckedBody

@@ -11,7 +11,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from msgspec.structs import replace as changed
 
-from tallystick.contracts.state_machine import work_of
+from tallystick.contracts.execution_cost import work_of
 from tallystick.network.wire.ids import NodeId
 from tallystick.node.core.events import CheckedBody, Wait
 from tallystick.node.core.mempool.pool import Mempool, PendingTransaction
