@@ -304,7 +304,8 @@ class BooksQueries:
                 check_period(statement, period, zone, reached, closes_ms)
             return statement
 
-        path = f"/v1/accounts/{account.hex()}/statement/proven?{urlencode(filters)}"
+        query = urlencode({**filters, "min_height": reached} if reached else filters)
+        path = f"/v1/accounts/{account.hex()}/statement/proven?{query}"
         return await self._reader.first(path, read, PROVING_S)
 
     async def note_references(self, named: Sequence[tuple["AccountId", "PaymentId", str]]) -> None:

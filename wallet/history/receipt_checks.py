@@ -18,7 +18,7 @@ from tallystick.network.proofs.outcome_checks import ended_later
 from tallystick.network.proofs.payment_refs import named_by, refunded
 from tallystick.network.proofs.postings import own_legs, postings_of
 from tallystick.network.proofs.receipts import Cause, Receipt
-from tallystick.network.proofs.statement_file import contents_of, totals_of
+from tallystick.network.proofs.statement_file import totals_of
 from tallystick.network.wire.date_periods import days_of, midnight_ms
 from tallystick.network.wire.errors import present
 from tallystick.network.wire.money import decimals_of
@@ -208,9 +208,8 @@ def check_period(
         ) from None
     with refusing():
         begin_ms, end_ms = (midnight_ms(day, where) for day in days_of(period))
-    # No payment precedes block 1, and there is no earlier certified state for a statement to start
-    # from.
-    begins = first.height == 1 and not contents_of(statement.records[0].value).balances
+    # No certified state precedes block 1, so its payments are part of the opening balance.
+    begins = first.height == 1
     if closes_ms:
         ends_ms = (closes_ms.get(each.asset, end_ms) for each in totals_of(statement))
         end_ms = min(end_ms, max(ends_ms, default=end_ms))
@@ -221,7 +220,9 @@ def check_period(
     times = (datetime.fromtimestamp(each.time_ms // 1000, where) for each in (first, last))
     covers = " to ".join(f"{each:%Y-%m-%d %H:%M}" for each in times)
     raise Untrusted(
-        f"the books service returned a statement for {covers}, which does not cover all of {period}"
+        f"the books service returned a statement for {covers}, which does not cover all of {period}",
+        hint="If the network was stopped for over 24 hours after the period, its end cannot be "
+        "proven. Otherwise, contact the operator of the books service.",
     )
 
 

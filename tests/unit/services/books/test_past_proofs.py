@@ -14,6 +14,7 @@ from tallystick.services.books.historical_proofs.replay import make_proofs
 from tallystick.services.books.queries import statement
 from tallystick.services.books.statement_proofs import prove
 from tallystick.services.books.visibility import Viewer
+from tallystick.wallet.history.receipt_checks import check_period
 from tests.books.ledgers import ALDER, Town, filled_books
 from tests.unit.network.proofs.test_statement_verifier import kept
 
@@ -51,6 +52,19 @@ async def test_a_statement_may_begin_with_the_network(database: Database) -> Non
     made = await prove(books, BANK, account, 1, 9)
     assert made.records[0].value is None, "the account did not exist yet"
     assert verify_statement(made, town.genesis).ok
+
+
+async def test_first_day_is_covered_if_account_was_funded_in_block_1(database: Database) -> None:
+    town = Town()
+    root = town.root(ALDER)
+    town.seal(town.issues(root, 5_00))
+    town.seal(town.issues(root, 2_00))
+    books = await filled_books(database, town)
+    await database.keep(add_proof_job, root.account, 1, 2)
+    await make_proofs(database, town.genesis)
+    proven = await prove(books, BANK, root.account, 1, 2)
+    check_period(proven, "2026-01-05", "UTC", reached=2)
+    assert [(row.opening_minor, row.in_minor) for row in totals_of(proven)] == [(5_00, 2_00)]
 
 
 async def test_blocks_that_execute_differently_here_prove_nothing(
