@@ -139,13 +139,18 @@ CONTENTS: Final = Codec(AccountContents, bytes_max=65_536)
 
 
 class AssetTotals(Struct, frozen=True):
-    """A statement's totals for one asset in minor units, where opening + in - out = closing."""
+    """A statement's totals for one asset in minor units.
+
+    `in_minor` and `out_minor` count settled payments. The balances exclude reserved funds, so
+    opening + in - out - reserved change = closing.
+    """
 
     asset: str
     opening_minor: int
     in_minor: int
     out_minor: int
     closing_minor: int
+    reserved_change_minor: int = 0
 
 
 def statement_of(
@@ -208,7 +213,7 @@ def statement_from_bytes(data: bytes) -> ProvenStatement:
 
 
 def totals_of(statement: ProvenStatement) -> tuple[AssetTotals, ...]:
-    """Compute a statement's opening balance, credits, debits and closing balance for each asset.
+    """Compute a statement's balances and settled payments for each asset.
 
     Args:
         statement: A statement that `verify_statement` has accepted.
@@ -220,15 +225,23 @@ def totals_of(statement: ProvenStatement) -> tuple[AssetTotals, ...]:
     opening, closing = dict(first.balances), dict(last.balances)
     came: Counter[str] = Counter()
     went: Counter[str] = Counter()
+    reserved: Counter[str] = Counter()
     for block in statement.blocks:
         for entry in block.entries:
             outcome = OUTCOME.decode_own(entry.outcome)
             for posting in postings_to(statement.account, entry.transaction, outcome):
-                came[posting.asset] += posting.in_minor
-                went[posting.asset] += posting.out_minor
+                # What returns from a reservation is not income, and the rest of it was paid.
+                returned_minor = posting.in_minor if posting.reserved_minor else 0
+                came[posting.asset] += posting.in_minor - returned_minor
+                went[posting.asset] += posting.out_minor - returned_minor - posting.reserved_minor
+                reserved[posting.asset] += posting.reserved_minor
     return tuple(
-        AssetTotals(each, opening.get(each, 0), came[each], went[each], closing.get(each, 0))
-        for each in sorted(opening.keys() | closing.keys() | set(+came))
+        AssetTotals(
+            code, opening.get(code, 0), came[code], went[code], closing.get(code, 0), reserved[code]
+        )
+        for code in sorted(
+            opening.keys() | closing.keys() | set(+came) | set(+went) | set(-reserved)
+        )
     )
 
 

@@ -179,7 +179,10 @@ class Balance:
 
 @dataclass(frozen=True, slots=True)
 class Totals:
-    """An account's statement totals for one asset and period: opening + in - out = closing."""
+    """An account's balance changes in one asset and period: opening + in - out = closing.
+
+    They include funds that were reserved or freed. `Turnover` counts only settled payments.
+    """
 
     asset: Asset
     opening_minor: int

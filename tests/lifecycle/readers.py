@@ -212,7 +212,9 @@ def statement_json(scene: Scene, account: Account) -> Statement:
         sum(int(totals[f"{name}_minor"]) for totals in found["totals"])
         for name in ("opening", "in", "out", "closing")
     )
-    return Statement(opening, came_in - went_out, closing_, _from_json(found["lines"], account))
+    reserved = sum(int(totals.get("reserved_change_minor", 0)) for totals in found["totals"])
+    change = came_in - went_out - reserved
+    return Statement(opening, change, closing_, _from_json(found["lines"], account))
 
 
 @reads("statement")
@@ -307,7 +309,8 @@ def proven_statement(scene: Scene, account: Account) -> tuple[int, int, int]:
     assert verify_statement(statement, scene.net.file.genesis).ok
     for each in totals_of(statement):
         if each.asset == ASSET:
-            return each.opening_minor, each.in_minor - each.out_minor, each.closing_minor
+            change = each.in_minor - each.out_minor - each.reserved_change_minor
+            return each.opening_minor, change, each.closing_minor
     return 0, 0, 0
 
 

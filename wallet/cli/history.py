@@ -136,8 +136,8 @@ def statement(
 ) -> None:
     """Show an account statement for a period.
 
-    Prints the opening balance, credits, debits and closing balance of each asset. With --out, saves
-    every payment.
+    Prints each asset's opening balance, settled credits and debits, closing balance, and any change
+    in reserved funds. With --out, saves every payment.
     """
 
     if proven and out is None:
@@ -168,12 +168,14 @@ def statement(
             else:
                 typer.echo(f"{out}: {found:,} bytes")
             return
-        totals = [{name: str(getattr(each, name)) for name in TOTALS} for each in found.totals]
+        has_reservations = any(asset.reserved_change for asset in found.totals)
+        columns = (*TOTALS, "reserved_change") if has_reservations else TOTALS
+        totals = [{name: str(getattr(asset, name)) for name in columns} for asset in found.totals]
         if json:
             entries = [document_of(each) for each in found.entries]
             show_json({"account": found.account.hex(), "totals": totals, "entries": entries})
         else:
-            show_table(TOTALS, [tuple(each.values()) for each in totals])
+            show_table(columns, [tuple(each.values()) for each in totals])
 
 
 def _tell_lag(wallet: "Wallet") -> None:

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 import typer
 
-from tallystick.network.proofs.statement_file import statement_from_bytes, totals_of
+from tallystick.network.proofs.statement_file import AssetTotals, statement_from_bytes, totals_of
 from tallystick.network.proofs.statement_verifier import verify_statement
 from tallystick.wallet.cli.output import show_json, show_table
 from tallystick.wallet.cli.verification_output import check_documents, show_checks
@@ -32,20 +32,25 @@ def verify_saved_statement(content: bytes, genesis: "Genesis", json: bool) -> in
     """
     statement = statement_from_bytes(content)
     verdict, terms = verify_statement(statement, genesis), Terms.of(genesis)
-    rows = []
-    if verdict.ok:
-        for each in totals_of(statement):
-            minor = (each.opening_minor, each.in_minor, each.out_minor, each.closing_minor)
-            rows.append((each.asset, *(terms.text(amount, each.asset) for amount in minor)))
+    assets = totals_of(statement) if verdict.ok else ()
+    has_reservations = any(asset.reserved_change_minor for asset in assets)
+    columns = (*COLUMNS, "reserved_change") if has_reservations else COLUMNS
+    rows = [_format_totals(asset, terms)[: len(columns)] for asset in assets]
     if json:
-        totals = [dict(zip(COLUMNS, row, strict=True)) for row in rows]
+        totals = [dict(zip(columns, row, strict=True)) for row in rows]
         checks = check_documents(verdict.checks)
         show_json({"verified": verdict.ok, "checks": checks, "totals": totals})
         return verdict.exit_code
     show_checks(verdict.checks)
     if verdict.ok:
         typer.secho(f"VERIFIED: account {statement.account.hex()}", fg="green", bold=True)
-        show_table(COLUMNS, rows)
+        show_table(columns, rows)
     else:
         typer.secho("NOT VERIFIED: this file proves nothing.", fg="red", bold=True)
     return verdict.exit_code
+
+
+def _format_totals(totals: AssetTotals, terms: Terms) -> tuple[str, ...]:
+    amounts = (totals.opening_minor, totals.in_minor, totals.out_minor, totals.closing_minor)
+    texts = (terms.text(minor, totals.asset) for minor in (*amounts, totals.reserved_change_minor))
+    return totals.asset, *texts

@@ -97,6 +97,7 @@ class TotalsAnswer(Struct, frozen=True):
     out_minor: Minor
     closing_minor: Minor
     payments: int
+    reserved_change_minor: Minor = "0"
 
 
 class StatusAnswer(Struct, frozen=True):
@@ -247,7 +248,10 @@ class Entry:
 
 @dataclass(frozen=True, slots=True)
 class Totals:
-    """A statement's totals for one asset: `opening + came_in - went_out = closing`."""
+    """A statement's totals for one asset. `came_in` and `went_out` count settled payments.
+
+    The balances exclude reserved funds: `opening + came_in - went_out - reserved_change = closing`.
+    """
 
     asset: str
     opening: Decimal
@@ -255,6 +259,8 @@ class Totals:
     went_out: Decimal
     closing: Decimal
     payments: int
+    reserved_change: Decimal = Decimal(0)
+    """The increase in the funds reserved for pending payments. Negative if they decreased."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -308,6 +314,7 @@ def statement_of(answer: StatementAnswer, lines: Iterable[LineAnswer]) -> Statem
             went_out=decimal_of(each.out_minor, each.exponent),
             closing=decimal_of(each.closing_minor, each.exponent),
             payments=each.payments,
+            reserved_change=decimal_of(each.reserved_change_minor, each.exponent),
         )
         for each in answer.totals
     )

@@ -307,7 +307,9 @@ class Accounts(Model):
 
 
 class Totals(Model):
-    """A period's totals in one asset: opening + in - out = closing."""
+    """A period's totals in one asset: opening + in - out - reserved change = closing. `in_minor`
+    and `out_minor` count settled payments.
+    """
 
     asset: str
     exponent: int
@@ -318,6 +320,8 @@ class Totals(Model):
     payments: int
     lowest_minor: Minor
     lowest_at: PlaceText | None
+    reserved_change_minor: Minor | None = optional()
+    """The increase in the funds reserved for pending payments. Absent if 0."""
     first_height: int | None = optional()
     """With `last_height`, this asset's own blocks. Absent unless a business calendar applies."""
     last_height: int | None = optional()

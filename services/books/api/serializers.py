@@ -20,6 +20,7 @@ from tallystick.services.books.cursor import Place
 from tallystick.services.books.projection.decoded_transactions import INSTRUCTION
 from tallystick.services.books.queries.limit_findings import finding_document
 from tallystick.services.books.queries.rejection_advice import advice_for
+from tallystick.services.books.queries.turnover import Turnover
 from tallystick.services.books.unknown_entries import STATUS_NAMES, EntryStatus
 
 
@@ -177,18 +178,18 @@ def balances_of(balances: Iterable[view_models.Balance]) -> list[schemas.Balance
     ]
 
 
-def totals_of(totals: Iterable[view_models.Totals]) -> list[schemas.Totals]:
-    return [
-        schemas.Totals.model_construct(
-            asset=each.asset.code,
-            exponent=each.asset.exponent,
-            opening_minor=str(each.opening_minor),
-            in_minor=str(each.in_minor),
-            out_minor=str(each.out_minor),
-            closing_minor=str(each.closing_minor),
-            payments=each.payments,
-            lowest_minor=str(each.lowest_minor),
-            lowest_at=place_of(each.lowest_at),
-        )
-        for each in totals
-    ]
+def statement_totals(totals: view_models.Totals, settled: Turnover) -> schemas.Totals:
+    """Serialize one asset's balances and the payments that settled between them."""
+    reserved_minor = settled.newly_reserved_minor
+    return schemas.Totals.model_construct(
+        asset=totals.asset.code,
+        exponent=totals.asset.exponent,
+        opening_minor=str(totals.opening_minor),
+        in_minor=str(settled.received_minor),
+        out_minor=str(settled.paid_minor),
+        closing_minor=str(totals.closing_minor),
+        payments=totals.payments,
+        lowest_minor=str(totals.lowest_minor),
+        lowest_at=place_of(totals.lowest_at),
+        reserved_change_minor=str(reserved_minor) if reserved_minor else None,
+    )

@@ -45,6 +45,7 @@ from tallystick.services.books.queries.statement_periods import (
     StatementPeriod,
     period_lines,
     period_totals,
+    period_turnovers,
     statement_period,
 )
 from tallystick.services.books.read_snapshot import Books, ReadSnapshot
@@ -90,7 +91,8 @@ async def send_statement(
             blocks = statement_period(look, account, query["period"], parts.zone, asset)
         totals = period_totals(look, viewer, account, blocks, asset)
         heights = blocks.first_height, blocks.last_height
-        return StatementHead(account, *heights, totals, look.as_of, blocks.by_asset)
+        turnovers = period_turnovers(look, account, blocks, totals)
+        return StatementHead(account, *heights, totals, look.as_of, blocks.by_asset, turnovers)
 
     found = await ask(request, begin, viewer)
     response = web.StreamResponse(headers={hdrs.CONTENT_TYPE: KINDS[kind]})
@@ -145,7 +147,9 @@ def _history(
 
 
 async def _json(found: StatementHead, lines: Lines) -> AsyncIterator[str]:
-    totals = serializers.totals_of(found.totals)
+    totals = [
+        serializers.statement_totals(row, found.turnovers[row.asset.code]) for row in found.totals
+    ]
     for at, each in enumerate(totals if found.by_asset else ()):
         first, last = found.period.heights_of(each.asset)
         totals[at] = each.model_copy(update={"first_height": first, "last_height": last})

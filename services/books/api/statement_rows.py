@@ -11,6 +11,7 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.projection.decoded_transactions import REDEEM, SEIZE
 from tallystick.services.books.queries.business_dates import BusinessPeriod
 from tallystick.services.books.queries.statement_periods import StatementPeriod
+from tallystick.services.books.queries.turnover import Turnover
 from tallystick.services.books.spreadsheets.cells import Amount, Cell, Column, Row, TimestampCell
 from tallystick.services.books.view_models import AsOf, Line, Totals
 
@@ -36,6 +37,9 @@ COLUMNS: Final = (
     Column("refunded_index", "Refunded index", 13),
     Column("payment_amount", "Payment amount", 20),
     Column("counterparty_name", "Counterparty", 28),
+    Column("received", "Received", 18),
+    Column("paid", "Paid", 18),
+    Column("reserved_change", "Reserved funds change", 22),
 )
 """Statement columns. Height and index are separate, because spreadsheets read `12-5` as a date.
 Programs depend on these names; add new columns at the end.
@@ -49,8 +53,21 @@ _ENTRIES: Final[dict[object, str]] = {
 }
 
 _READ_FIRST: Final = (
-    "entry", "time", "counterparty_name", "counterparty_bank", "reference", "asset", "amount", "balance", "status", "reason", "payment_amount",
-)  # fmt: skip
+    "entry",
+    "time",
+    "counterparty_name",
+    "counterparty_bank",
+    "reference",
+    "asset",
+    "received",
+    "paid",
+    "amount",
+    "balance",
+    "status",
+    "reason",
+    "payment_amount",
+    "reserved_change",
+)
 _FOR_PEOPLE: Final = sorted(
     range(len(COLUMNS)),
     key=lambda at: (*_READ_FIRST, COLUMNS[at].name).index(COLUMNS[at].name),
@@ -72,6 +89,8 @@ class StatementHead:
     as_of: AsOf
     by_asset: Mapping[str, BusinessPeriod] = field(default_factory=dict)
     """Each asset's own period, if any of them follows a business calendar."""
+    turnovers: Mapping[str, Turnover] = field(default_factory=dict)
+    """The settled payments of each asset, by code."""
 
     @property
     def period(self) -> StatementPeriod:
@@ -136,6 +155,9 @@ def _payment(line: Line) -> Row:
         refunded_index=None if refunds is None else refunds.index,
         payment_amount=Amount(line.asked_minor, exponent),
         counterparty_name=None if other is None else other.name or None,
+        received=Amount(max(0, line.paid_minor), exponent),
+        paid=Amount(max(0, -line.paid_minor), exponent),
+        reserved_change=Amount(line.paid_minor - line.moved_minor, exponent),
     )
 
 

@@ -2,7 +2,7 @@
 for the account's other assets.
 """
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Final
 from zoneinfo import ZoneInfo
@@ -20,6 +20,7 @@ from tallystick.services.books.queries.index_ranges import assets_held
 from tallystick.services.books.queries.name_lookup import account_number, assets
 from tallystick.services.books.queries.periods import period_of
 from tallystick.services.books.queries.statements import statement
+from tallystick.services.books.queries.turnover import Turnover, turnover
 from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.view_models import Line, Page, Totals
 from tallystick.services.books.visibility import Viewer
@@ -94,6 +95,17 @@ def period_totals(
         for code in sorted(period.by_asset)
         for totals in statement(look, viewer, account, *period.heights_of(code), code)
     )
+
+
+def period_turnovers(
+    look: ReadSnapshot, account: bytes, period: StatementPeriod, totals: Iterable[Totals]
+) -> dict[str, Turnover]:
+    """Return the payments that settled in each asset's own period, by asset code."""
+    number = account_number(look, account)
+    return {
+        row.asset.code: turnover(look, number, row, *period.heights_of(row.asset.code))
+        for row in totals
+    }
 
 
 def period_lines(

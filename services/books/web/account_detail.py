@@ -17,9 +17,10 @@ from tallystick.services.books.queries.statement_periods import (
     StatementPeriod,
     period_lines,
     period_totals,
+    period_turnovers,
     statement_period,
 )
-from tallystick.services.books.queries.turnover import Turnover, turnover
+from tallystick.services.books.queries.turnover import Turnover
 from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.view_models import Line, Page, Party, Totals
 from tallystick.services.books.visibility import Viewer
@@ -124,10 +125,7 @@ def statement_of(
     totals = period_totals(look, viewer, account, blocks)
     number = require_readable_account(look, viewer, account)
     holder = parties(look, [number])[number]
-    turnovers = {
-        each.asset.code: turnover(look, number, each, *blocks.heights_of(each.asset.code))
-        for each in totals
-    }
+    turnovers = period_turnovers(look, account, blocks, totals)
     page = period_lines(look, viewer, account, blocks, wanted)
     return Statement(holder, blocks, totals, page, turnovers)
 

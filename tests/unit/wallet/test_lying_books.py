@@ -40,7 +40,7 @@ ANSWERS = {
     "StatusAnswer": {"height", "time_zone"},
     "PaymentAnswer": {"place", "status", "reason"},  # for tokens without access to receipts
     "StatementAnswer": {"account", "first_height", "last_height", "totals", "lines", "as_of"},
-    "TotalsAnswer": {"asset", "exponent", "opening_minor", "in_minor", "out_minor", "closing_minor", "payments"},
+    "TotalsAnswer": {"asset", "exponent", "opening_minor", "in_minor", "out_minor", "closing_minor", "payments", "reserved_change_minor"},
     # history of rule changes; each line identifies the receipt that proves it
     "ChangesAnswer": {"changes", "as_of", "next"},
     "ChangeAnswer": {"place", "time_ms", "account", "keys", "id", "decisions"},

@@ -161,7 +161,7 @@ def day() -> Day:
 @pytest.mark.parametrize(
     ("name", "count", "usd"),
     [
-        ("alice", 12, (230_00, 230_00)),
+        ("alice", 12, (200_00, 200_00)),
         ("shop", 5, (150_00, 0)),
         ("central", 2, (50_00, 50_00)),
         ("alder", 3, (50_00, 50_00)),

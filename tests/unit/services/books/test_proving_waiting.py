@@ -7,7 +7,12 @@ from msgspec.structs import replace
 
 from tallystick.network.proofs.receipts import OUTCOME, Status
 from tallystick.network.proofs.state_records import ProvenRecord
-from tallystick.network.proofs.statement_file import ProvenStatement, StatementEntry, totals_of
+from tallystick.network.proofs.statement_file import (
+    AssetTotals,
+    ProvenStatement,
+    StatementEntry,
+    totals_of,
+)
 from tallystick.network.proofs.statement_verifier import check_statement
 from tallystick.network.proofs.verifier import ACCOUNT_KEY, Verifier
 from tallystick.network.wire.genesis import account_id
@@ -15,6 +20,7 @@ from tallystick.node.core.sync.ledger_reader import LedgerReader
 from tallystick.services.books.account_proofs import store_proof
 from tallystick.services.books.database import Database
 from tallystick.services.books.queries import statement
+from tallystick.services.books.queries.statement_periods import StatementPeriod, period_turnovers
 from tallystick.services.books.statement_proofs import prove
 from tallystick.services.books.visibility import Viewer
 from tests.books.ledgers import ALDER, BIRCH, Town, filled_books
@@ -54,8 +60,18 @@ async def test_what_waited_stands_in_a_statement_and_cannot_be_left_out(database
         shown = [each for block in whole.blocks for each in block.entries]
         assert len(shown) == entries
         said = await books.ask(statement, bank, holder.account, heights[0] + 1, heights[-1])
-        ours = [(each.opening_minor, each.in_minor, each.out_minor, each.closing_minor) for each in said]  # fmt: skip
-        assert ours == [(each.opening_minor, each.in_minor, each.out_minor, each.closing_minor) for each in totals_of(whole)]  # fmt: skip
+        period = StatementPeriod(heights[0] + 1, heights[-1])
+        turnovers = await books.ask(period_turnovers, holder.account, period, said)
+        for ours, proven in zip(said, totals_of(whole), strict=True):
+            settled = turnovers[proven.asset]
+            assert proven == AssetTotals(
+                ours.asset.code,
+                ours.opening_minor,
+                settled.received_minor,
+                settled.paid_minor,
+                ours.closing_minor,
+                settled.newly_reserved_minor,
+            )
         draw = Random(3)
         some = [{each for each in shown if draw.random() < 0.3} for _ in range(12)]
         for left_out in [*map(set, combinations(shown, 1)), *filter(None, some)]:

@@ -1,0 +1,46 @@
+"""Every statement format counts only settled payments as turnover."""
+
+import csv
+import io
+from collections.abc import Iterator
+from decimal import Decimal
+
+import pytest
+
+from tallystick.wallet.client import Wallet
+from tests.books.settlement import settlement_town
+from tests.books.stage import BooksStage
+from tests.unit.wallet.test_history import network_of
+
+
+@pytest.fixture(scope="module")
+def stage(tmp_path_factory: pytest.TempPathFactory) -> Iterator[BooksStage]:
+    with BooksStage(tmp_path_factory.mktemp("books"), settlement_town().town) as stage:
+        yield stage
+
+
+@pytest.mark.parametrize(
+    ("first", "last", "paid", "reserved"),
+    [
+        ("authorized", "authorized", "0", "153"),
+        ("captured", "voided", "95", "-120"),
+        ("authorized", "voided", "95", "33"),
+    ],
+)
+async def test_reservations_are_not_turnover(stage, first, last, paid, reserved):
+    ledger = settlement_town()
+    alice, token = ledger.alice.account, stage.customer(ledger.alice)
+    heights = ledger.places[first].height, ledger.places[last].height
+    expected = [Decimal(0), Decimal(paid), Decimal(reserved)]
+
+    filters = {"first_height": heights[0], "last_height": heights[1], "asset": "USD"}
+    async with Wallet(network_of(stage), None, alice, token) as wallet:
+        (totals,) = (await wallet.books.statement(alice, filters)).totals
+    assert [totals.came_in, totals.went_out, totals.reserved_change] == expected
+    assert totals.opening - totals.went_out - totals.reserved_change == totals.closing
+
+    query = "&".join(f"{name}={value}" for name, value in filters.items())
+    response = stage.get(f"/v1/accounts/{alice.hex()}/statement?{query}&format=csv", token)
+    rows = list(csv.DictReader(io.StringIO(response.body.decode())))
+    columns = "received", "paid", "reserved_change"
+    assert [sum(Decimal(row[name] or 0) for row in rows) for name in columns] == expected
