@@ -120,6 +120,9 @@ def main() -> int:
             stage.console.print(f"{name:15} {what}")
         return 0
     try:
+        create_parent_directory(options.folder)
+        if options.json is not None:
+            create_parent_directory(options.json)
         return DEMOS[options.name][1](stage, options)
     except ScriptError as trouble:
         stage.bad(str(trouble))
@@ -127,6 +130,14 @@ def main() -> int:
     except KeyboardInterrupt:
         stage.bad("interrupted")
         return 130
+
+
+def create_parent_directory(path: Path) -> None:
+    """Create the directories that lead to `path`, or raise `ScriptError`."""
+    try:
+        path.resolve().parent.mkdir(parents=True, exist_ok=True)
+    except OSError as error:
+        raise ScriptError(f"cannot create the directory {path.parent}: {error.strerror}") from None
 
 
 if __name__ == "__main__":

@@ -29,7 +29,7 @@ def test_a_demo_ends_well(name: str, engine: str, tmp_path: Path) -> None:
         pytest.skip("its history is certified as under PBFT")
     if name == "audit":
         pytest.importorskip("ray", reason="only ./scripts/setup --all installs Ray")
-    facts, folder = tmp_path / "facts.json", tmp_path / "network"
+    facts, folder = tmp_path / "facts.json", tmp_path / "new" / "network"
     command = [sys.executable, str(demo.__file__), name, "--engine", engine]
     run = subprocess.run(
         [*command, "--folder", str(folder), "--json", str(facts)],
