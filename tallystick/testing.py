@@ -12,7 +12,7 @@ LevelDB and consensus.
 Nothing is mocked. The participants are central-bank, which issues USD and EUR, and bank-a to
 bank-d. Each has a root account of tier 3 that starts empty. The fixture's network is shared by the
 whole test session; use `running_network` for a separate one. Either is ready to settle payments as
-soon as you get it.
+soon as you get it. Only the fixture requires pytest.
 """
 
 import asyncio
@@ -25,10 +25,9 @@ import time
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import replace
+from importlib.util import find_spec
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
-
-import pytest
 
 from tallystick.cli.bootstrap import tokens
 from tallystick.cli.bootstrap.network_init import USUAL_PARAMETERS, NetworkPlan, found
@@ -438,13 +437,16 @@ def _quiet() -> None:
         structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(logging.ERROR))
 
 
-@pytest.fixture(scope="session")
-def tallystick_network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
-    """A pytest fixture with four real validators. All tests in the session share this network, so
-    give each test its own payment ids and accounts.
-    """
-    with running_network(tmp_path_factory.mktemp("tallystick") / "network") as network:
-        yield network
+if TYPE_CHECKING or find_spec("pytest") is not None:
+    import pytest
+
+    @pytest.fixture(scope="session")
+    def tallystick_network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
+        """A pytest fixture with four real validators. All tests in the session share this network,
+        so give each test its own payment ids and accounts.
+        """
+        with running_network(tmp_path_factory.mktemp("tallystick") / "network") as network:
+            yield network
 
 
 def free_base_port(count: int) -> int:

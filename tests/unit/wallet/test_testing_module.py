@@ -1,0 +1,15 @@
+"""`tallystick.testing` works in programs that do not have pytest."""
+
+import subprocess
+import sys
+
+import pytest
+
+
+@pytest.mark.slow
+def test_running_network_can_be_imported_without_pytest() -> None:
+    program = (
+        "import sys; sys.modules['pytest'] = None; from tallystick.testing import running_network"
+    )
+    result = subprocess.run([sys.executable, "-c", program], capture_output=True, check=False)
+    assert result.returncode == 0, result.stderr
