@@ -24,7 +24,7 @@ from tallystick.common.atomic_files import write_output
 from tallystick.network.wire.digest import Tag
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.ids import TxDigest
-from tallystick.network.wire.keys import verify_spend
+from tallystick.network.wire.keys import low_s, verify_spend
 
 FILE: Final = "decisions.jsonl"
 BYTES_MAX: Final = 4 * 2**20
@@ -215,7 +215,7 @@ def decide(
         if what == "back":
             model = before.running or ""
         draft = Decision(what, model, by, before.last)
-        signed = Decision(what, model, by, before.last, signer.sign(draft.digest).hex())
+        signed = Decision(what, model, by, before.last, low_s(signer.sign(draft.digest)).hex())
         line = msgspec.json.encode(signed)
         after = _apply_decision(before, signed, sha256(line).hexdigest(), policy)
         # Write atomically: the service may read the file at any time, and a power failure must not

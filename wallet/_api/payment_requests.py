@@ -20,11 +20,10 @@ from tallystick.network.wire.eip712 import Digester
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import ParticipantEntry
 from tallystick.network.wire.ids import AccountId, PaymentId, TxDigest
-from tallystick.network.wire.keys import low_s
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.wallet._api.authorizations import AUTHORIZATION_LIFETIME, AuthorizationsMixin
 from tallystick.wallet.argument_checks import account_from, refusing
-from tallystick.wallet.core.approvals import Signer
+from tallystick.wallet.core.approvals import Signer, verified_signature
 from tallystick.wallet.core.held_error import Held
 from tallystick.wallet.core.instruction_builder import Split, shares_of
 from tallystick.wallet.core.payee_credential import (
@@ -186,8 +185,9 @@ class PaymentRequestsMixin(AuthorizationsMixin):
         if self.signer is None:
             raise BadFile("a split must be signed by the payee", hint="Provide the account's key.")
         made = structs.replace(made, shares=shares, key=self.signer.key)
-        signature = self.signer.sign(TxDigest(made.split_digest), cast("Transaction", made))
-        return structs.replace(made, signature=low_s(signature))
+        digest = TxDigest(made.split_digest)
+        signature = verified_signature(self.signer, digest, cast("Transaction", made))
+        return structs.replace(made, signature=signature)
 
     def expect(self, request: PaymentRequest | str) -> PaymentRequest:
         """Tell the wallet about a payment request that you created earlier, for example before a
@@ -512,7 +512,7 @@ class PaymentRequestsMixin(AuthorizationsMixin):
         digest = badge_digest(self.digester, account, bank.id, name, until_s)
         bare = Badge(account, bank.id, name, until_s, (bytes(64),))
         # Pass the badge, so that a signer with a display can show what it signs.
-        signature = self.signer.sign(digest, cast("Transaction", bare))
+        signature = verified_signature(self.signer, digest, cast("Transaction", bare))
         return structs.replace(bare, signatures=(signature,))
 
     def _bank(self) -> ParticipantEntry | None:

@@ -186,6 +186,21 @@ def signed_by(transaction: Transaction, digest: TxDigest, signer: Signer) -> Tra
     return _with(transaction, ((signer.key, low_s(signer.sign(digest, transaction))),))
 
 
+@own_errors
+def verified_signature(signer: Signer, digest: TxDigest, subject: Transaction) -> bytes:
+    """Return a signer's low-s signature on a document that no node checks before others rely on it,
+    such as a payee credential. Raises `NotSent` if the signature is invalid.
+    """
+    signature = low_s(signer.sign(digest, subject))
+    if not verify_spend(signer.key, digest, signature):
+        raise Refused(
+            RejectReason.BAD_SIGNATURE,
+            f"the signer returned an invalid signature for key {signer.key.hex()}; it must sign "
+            "the digest without hashing it again, and return 64 bytes (r, s)",
+        )
+    return signature
+
+
 def of_signed(transaction: Transaction, digester: Digester) -> Approval:
     """Wrap an already signed transaction in a complete approval, so that it can be resubmitted from
     a file.

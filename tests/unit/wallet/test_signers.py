@@ -1,13 +1,17 @@
 """A signer produces the same signatures as an Ethereum wallet and never exposes its secret key."""
 
 import copy
+from dataclasses import dataclass
 
 import pytest
 
+from tallystick import NetworkFile, Wallet
+from tallystick.errors import NotSent
 from tallystick.network.wire.eip712 import typed_data
 from tallystick.network.wire.ids import PaymentId
-from tallystick.network.wire.keys import is_low_s, verify_spend
+from tallystick.network.wire.keys import SECP256K1_ORDER, is_low_s, verify_spend
 from tallystick.network.wire.transactions import Issue, OpenAccount, Transaction, Transfer
+from tallystick.network.wire.transactions.codec import decode
 from tallystick.wallet.core import approvals, tx_builder
 from tallystick.wallet.keys.signers import LocalSigner
 from tests.unit.wallet.networks import NOW_MS, small_network
@@ -57,6 +61,42 @@ def test_signatures_are_low_s_and_64_bytes() -> None:
         (witness,) = signed.witnesses
         assert is_low_s(witness.signature)
         assert verify_spend(signer.key, NETWORK.digester.digest(signed), witness.signature)
+
+
+@dataclass
+class HighSSigner:
+    """Signs like a key service that returns the upper of the two valid values of s."""
+
+    signer: LocalSigner
+    key: bytes
+
+    def sign(self, digest: bytes, transaction: object) -> bytes:
+        signature = self.signer.sign(digest)
+        return signature[:32] + (SECP256K1_ORDER - int.from_bytes(signature[32:])).to_bytes(32)
+
+
+def bank_wallet(signer: HighSSigner) -> Wallet:
+    return Wallet(NetworkFile("small", NETWORK.genesis, ()), signer, now_ms=lambda: NOW_MS)
+
+
+def test_high_s_signer_makes_valid_credentials_splits_and_payments() -> None:
+    key = NETWORK.signers[1]
+    bank = bank_wallet(HighSSigner(key, key.key))
+    shares = {bank.account: "1.00", NETWORK.accounts[2]: "3.00"}
+    badge = bank.sign_badge(bank.account, "Harbour Bakery")
+    for request in (
+        bank.request("4.00", "USD", "order-1", badge=badge),
+        bank.request("4.00", "USD", "order-2", split=shares),
+    ):
+        assert bank.read_request(str(request)) == request
+    (witness,) = decode(bank.sign(one_of_each()[0]).raw).witnesses
+    assert is_low_s(witness.signature)
+
+
+def test_credential_with_an_invalid_signature_is_not_issued() -> None:
+    bank = bank_wallet(HighSSigner(LocalSigner.generate(), NETWORK.signers[1].key))
+    with pytest.raises(NotSent, match="the signer returned an invalid signature"):
+        bank.sign_badge(bank.account, "Harbour Bakery")
 
 
 def test_the_secret_is_not_shown() -> None:
