@@ -2,12 +2,16 @@
 export interface Outcome {
   status: "SETTLED" | "REJECTED" | "EXPIRED";
   final: true;
+  /** Whether the payees received the money. */
+  paid: boolean;
+  /** Whether the payer's funds are reserved. Never after a final outcome. */
+  reserved: false;
   /** The reason code if the payment did not settle, such as INSUFFICIENT_FUNDS or DECLINED. */
   reason: string | null;
   payer: string;
   /** Empty for a split; see `legs`. */
   payee: string;
-  /** A decimal string such as "12.50". For a split, the total. */
+  /** A decimal string such as "12.50". For a split, the total. After a capture, what was captured. */
   amount: string;
   /** What the payee received: zero unless the payment settled. A capture can be partial. */
   moved: string;
@@ -16,6 +20,8 @@ export interface Outcome {
   legs: { payee: string; amount: string; moved: string; asset: string }[];
   /** For an authorization, the account that can capture it. Otherwise null. */
   capturer: string | null;
+  /** For an authorization, the amount that the payer authorized. Otherwise null. */
+  authorized: string | null;
   /** The block height and the index in that block, such as 48210-17. */
   place: string;
   id: string;
@@ -27,13 +33,19 @@ export interface Outcome {
   receipt: string;
 }
 
+/** An `Outcome` whose `status` narrows when you test `paid`. */
+export type FinalOutcome = Outcome & ({ paid: true; status: "SETTLED"; reason: null } | { paid: false });
+
 /**
  * A payment that is ordered and may still settle. The payee has nothing yet. An authorization is
  * HELD with the reason AWAITING_CAPTURE.
  */
-export interface Interim extends Omit<Outcome, "status" | "final"> {
+export interface Interim extends Omit<Outcome, "status" | "final" | "paid" | "reserved"> {
   status: "HELD" | "QUEUED";
   final: false;
+  paid: false;
+  /** True if the status is HELD. A queued payment reserves nothing. */
+  reserved: boolean;
 }
 
 /** Options of a payment that may be held for manual review. This requires protocol level 3. */
@@ -75,18 +87,18 @@ export interface PaymentRequest {
 
 export class Network {
   readonly account: string;
-  pay(payee: string, amount: string, asset: string, options: HoldOptions & { validForMs?: number }): Promise<Outcome | Interim>;
+  pay(payee: string, amount: string, asset: string, options: HoldOptions & { validForMs?: number }): Promise<FinalOutcome | Interim>;
   /** `id` is the idempotency key. A string in place of the options is the id. */
-  pay(payee: string, amount: string, asset: string, options?: string | { id?: string | null; validForMs?: number }): Promise<Outcome>;
+  pay(payee: string, amount: string, asset: string, options?: string | { id?: string | null; validForMs?: number }): Promise<FinalOutcome>;
   /** A request for manual capture requires `mayWait`, and is an `Interim` until it is captured. */
-  payRequest(text: string, amount: string | null, options: HoldOptions): Promise<Outcome | Interim>;
-  payRequest(text: string, amount?: string | null, options?: string | { id?: string | null }): Promise<Outcome>;
+  payRequest(text: string, amount: string | null, options: HoldOptions): Promise<FinalOutcome | Interim>;
+  payRequest(text: string, amount?: string | null, options?: string | { id?: string | null }): Promise<FinalOutcome>;
   /** The current outcome of a payment, named by an earlier outcome or by its id; null if the id is unused. */
-  outcomeOf(payment: Outcome | Interim | string): Promise<Outcome | Interim | null>;
+  outcomeOf(payment: Outcome | Interim | string): Promise<FinalOutcome | Interim | null>;
   /** Waits for the final outcome. Throws `OutcomeUnknown` after `timeoutMs`. */
-  waitForOutcome(payment: Outcome | Interim | string, options?: { timeoutMs?: number }): Promise<Outcome>;
+  waitForOutcome(payment: Outcome | Interim | string, options?: { timeoutMs?: number }): Promise<FinalOutcome>;
   /** Cancels a held payment and returns its final outcome, which is SETTLED if it was released first. */
-  cancel(payment: Outcome | Interim | string): Promise<Outcome>;
+  cancel(payment: Outcome | Interim | string): Promise<FinalOutcome>;
   /**
    * Verifies a request against the current keys of the payee's bank. Show the result before paying.
    */
@@ -133,18 +145,27 @@ export function open(options: {
   account?: string | null;
 }): Promise<Network>;
 
-/** Verifies a receipt, a non-inclusion proof or a state record offline. */
-export function verdictOf(proof: Uint8Array, genesis: Uint8Array): {
+/** What a proof shows. Testing `paid` or `reserved` narrows the other fields. */
+export type Verdict = {
   /** The proof verifies and its result is final. A rejected payment is ok; a held one is not. */
   ok: boolean;
   /** The proof verifies. */
   genuine: boolean;
-  /** It proves a settled payment. Check its payee and amount as well. */
+  /** It proves that a payee received money, which a void does not. Check payee and amount too. */
   paid: boolean;
+  /** It proves that the payer's funds were reserved as of its block. */
+  reserved: boolean;
   /** The amounts that the receipt proves were paid. A capture has the captured amount. */
   legs: { payer: string; payee: string; amount: string; asset: string }[];
   status?: Outcome["status"] | Interim["status"] | null;
   reason?: string | null;
   refused?: object;
   checks?: object[];
-};
+} & (
+  | { paid: true; reserved: false; ok: true; genuine: true; status: "SETTLED" }
+  | { paid: false; reserved: true; ok: false; genuine: true; status: "HELD" }
+  | { paid: false; reserved: false }
+);
+
+/** Verifies a receipt, a non-inclusion proof or a state record offline. */
+export function verdictOf(proof: Uint8Array, genesis: Uint8Array): Verdict;

@@ -78,20 +78,25 @@ export class ServerClient {
       throw new Error("a node returned the receipt of a copy signed with other keys");
     }
     const legs = PAYMENT_KINDS.includes(transaction.kind) ? paidLegsOf(proof).filter((leg) => leg.own) : [];
+    const paid = verdict.status === "SETTLED" && paidLegsOf(proof).length > 0;
+    const total = (asset, some, name) => decimalOf(this.network, some.reduce((sum, leg) => sum + leg[name], 0n), asset);
     const amounts = (asset, some) => {
-      const total = (name) => decimalOf(this.network, some.reduce((sum, leg) => sum + leg[name], 0n), asset);
-      return { amount: total("amount_minor"), moved: total("moved_minor"), asset };
+      const moved = total(asset, some, "moved_minor");
+      return { amount: paid ? moved : total(asset, some, "amount_minor"), moved, asset };
     };
     const asset = legs[0]?.asset;
     return {
       status: verdict.status,
       final: outcome.final,
+      paid,
+      reserved: verdict.status === "HELD",
       reason: verdict.reason,
       payer: this.account,
       payee: legs.length === 1 ? toHex(legs[0].creditor) : "",
       ...amounts(asset, legs.filter((leg) => leg.asset === asset)),
       legs: legs.map((leg) => ({ payee: toHex(leg.creditor), ...amounts(leg.asset, [leg]) })),
       capturer: isAuthorization(transaction) ? toHex(transaction.capturer) : null,
+      authorized: isAuthorization(transaction) ? total(asset, legs, "amount_minor") : null,
       place: `${outcome.height}-${outcome.index}`,
       id: toHex(outcome.id),
       digest: toHex(outcome.digest),

@@ -22,13 +22,15 @@ export function verdictOf(proofBytes, genesisBytes) {
 /**
  * The npm package's `verdictOf`. `genuine`: the proof verifies. `ok`: it also states a final
  * result, so a held payment is not ok. `paid`: it proves a settled payment of a known kind.
+ * `reserved`: it proves that the payer's funds were reserved as of its block.
  * `legs`: the amounts that it proves were paid.
  */
 export function paymentVerdictOf(proofBytes, genesisBytes) {
   const verdict = verdictOf(proofBytes, genesisBytes);
   const genuine = verdict.ok === true;
   const legs = verdict.status === "SETTLED" ? paidIn(proofFromBytes(proofBytes, "receipt"), genesisFromBytes(genesisBytes)) : [];
-  return { ...verdict, genuine, ok: genuine && verdict.exit_code !== EXIT_INTERIM, paid: legs.length > 0, legs };
+  const answers = { paid: legs.length > 0, reserved: genuine && verdict.status === "HELD" };
+  return { ...verdict, genuine, ok: genuine && verdict.exit_code !== EXIT_INTERIM, ...answers, legs };
 }
 
 function paidIn(receipt, genesis) {

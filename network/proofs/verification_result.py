@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Final, TypeAlias, TypeVar
 
+from tallystick.network.proofs.actions import ACTION_RESULTS, Action
 from tallystick.network.proofs.payment_details import Payment, PaymentFields
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.codec import Codec
@@ -55,7 +56,7 @@ class Check:
 class Verdict(PaymentFields):
     """The result of verifying a receipt or another proof.
 
-    `ok` means that the proof is authentic, not that a payment succeeded. Check `status`, and read
+    `ok` means that the proof is authentic, not that a payment succeeded. Check `paid`, and read
     `payer`, `payee`, `amount`, `asset` and `id` to see which payment it covers. If `ok` is False,
     the optional fields are None.
 
@@ -101,10 +102,25 @@ class Verdict(PaymentFields):
     """For a side of a deal, the legs that the other side pays. They settle together with `legs`,
     but the other side's receipt records them.
     """
+    action: Action | None = None
+    """What the transaction does to a pending payment, such as "void". None for other types."""
 
     def __bool__(self) -> bool:
-        """Return False if verification failed, or if it proves a payment that did not settle."""
+        """Return False if verification failed, or if it proves a transaction that did not settle.
+
+        A void or a non-inclusion proof is true, although it is not `paid`.
+        """
         return self.ok and self.status in (None, Status.SETTLED)
+
+    @property
+    def paid(self) -> bool:
+        """Whether the proof shows that a payee received money. Check the payee and amount too."""
+        return self.ok and self.status is Status.SETTLED and bool(self.legs)
+
+    @property
+    def reserved(self) -> bool:
+        """Whether the proof shows that the payer's funds were reserved as of `height`."""
+        return self.ok and self.status is Status.HELD
 
     @property
     def failed(self) -> Check | None:
@@ -122,6 +138,8 @@ class Verdict(PaymentFields):
         if self.failed is not None:
             return f"not verified ({self.failed.name}): {self.failed.sentence}"
         what = self.status.name.lower() if self.status else "genuine"
+        if self and self.action:
+            what = ACTION_RESULTS[self.action]
         why = f" ({self.reason.code})" if self.reason else ""
         legs = (self.payment,) if self.payment else self.legs
         paid = f": {'; '.join(map(str, legs))}" if legs else ""

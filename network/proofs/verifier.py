@@ -18,6 +18,7 @@ from hashlib import sha256
 from itertools import pairwise
 from typing import Final, TypeVar
 
+from tallystick.network.proofs.actions import decode_action
 from tallystick.network.proofs.merkle import leaf_hash, root_of_path, verify_inclusion
 from tallystick.network.proofs.outcome_checks import (
     UNAUTHORISED,
@@ -212,7 +213,7 @@ class Verifier:
             return verdict
         legs, others = sides_of(receipt.transaction, self._exponents, moved_in(outcome))
         if not legs:
-            return verdict
+            return replace(verdict, action=decode_action(receipt.transaction))
         payment = legs[0] if len(legs) == 1 else None
         return replace(verdict, payment=payment, legs=legs, counterparty_legs=others)
 

@@ -73,7 +73,9 @@ def check_sender(scene: Scene, interface: str, history: str) -> None:
 def check_reader(scene: Scene, interface: str, history: str) -> None:
     _skip_without_npm(interface)
     payment, reader = scene.payments[READ, history], READERS[interface]
-    for subject in [payment] if reader.view in ("outcome", "verdict") else payment.accounts:
+    for subject in (
+        [payment] if reader.view in ("outcome", "verdict", "answers") else payment.accounts
+    ):
         assert reader.read(scene, subject) == reader.reduce(getattr(subject, reader.view))
 
 

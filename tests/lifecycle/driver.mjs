@@ -11,14 +11,14 @@ const secrets = new Map();
 
 async function call([bank, account, method, ...rest]) {
   if (method === "verdictOf") {
-    const { genuine, status, reason, legs } = verdictOf(Buffer.from(rest[0]), genesis);
-    return { genuine, status, reason, legs };
+    const { genuine, status, reason, legs, paid, reserved } = verdictOf(Buffer.from(rest[0]), genesis);
+    return { genuine, status, reason, legs, paid, reserved };
   }
   if (!secrets.has(bank)) secrets.set(bank, (await open(folder, { as: bank })).secret);
   const network = await open(folder, { as: bank, secret: secrets.get(bank), account });
   const outcome = await network[method](...rest);
-  const { ok, paid, status, reason } = verdictOf(Buffer.from(outcome.receipt), genesis);
-  return { ...outcome, verdict: { ok, paid, status, reason } };
+  const { ok, paid, reserved, status, reason } = verdictOf(Buffer.from(outcome.receipt), genesis);
+  return { ...outcome, verdict: { ok, paid, reserved, status, reason } };
 }
 
 for await (const line of createInterface({ input: process.stdin })) {

@@ -17,10 +17,12 @@ from itertools import takewhile
 from typing import Any
 
 from lxml import html
+from typer.testing import CliRunner
 from web3 import Web3
 from web3.exceptions import TransactionNotFound
 
 from tallystick import receipt_from_bytes, verify_receipt
+from tallystick.__main__ import app
 from tallystick.network.iso20022.camt_writer import WITHIN_DAY
 from tallystick.network.proofs.statement_file import totals_of
 from tallystick.network.proofs.statement_verifier import verify_statement
@@ -44,6 +46,7 @@ from tests.lifecycle.scene import MARKER_ASSET, PATIENCE_S, Scene
 from tests.lifecycle.senders import Cli, Http, Npm
 from tests.lifecycle.views import (
     Account,
+    Answers,
     Entry,
     Outcome,
     Payment,
@@ -275,7 +278,7 @@ def _receipt(scene: Scene, payment: Payment) -> bytes:
 def python_verifier(scene: Scene, payment: Payment) -> Verdict:
     found = verify_receipt(receipt_from_bytes(_receipt(scene, payment)), scene.net.file.genesis)
     assert found.ok, found.failed
-    paid = [leg.amount_minor for leg in found.legs] if found else []
+    paid = [leg.amount_minor for leg in found.legs] if found.paid else []
     return Verdict(found.status.name.lower(), found.reason and found.reason.code, paid)
 
 
@@ -286,6 +289,55 @@ def javascript_verifier(scene: Scene, payment: Payment) -> Verdict:
     assert found["genuine"]
     paid = [minor(leg["amount"]) for leg in found["legs"]]
     return Verdict(found["status"].lower(), found["reason"], paid)
+
+
+@reads("answers")
+def sdk_answers(scene: Scene, payment: Payment) -> Answers:
+    outcome = scene.wallet(payment.sender).resolve(payment.sender.id, payment.id)
+    return Answers(outcome.paid, outcome.reserved)
+
+
+@reads("answers")
+def python_verifier_answers(scene: Scene, payment: Payment) -> Answers:
+    verdict = verify_receipt(receipt_from_bytes(_receipt(scene, payment)), scene.net.file.genesis)
+    return Answers(verdict.paid, verdict.reserved)
+
+
+@reads("answers")
+def javascript_verifier_answers(scene: Scene, payment: Payment) -> Answers:
+    receipt = _receipt(scene, payment).decode()
+    verdict = scene.shared(JavaScript).call(payment.sender, "verdictOf", receipt)
+    return Answers(verdict["paid"], verdict["reserved"])
+
+
+@reads("answers")
+def javascript_answers(scene: Scene, payment: Payment) -> Answers:
+    outcome = scene.shared(JavaScript).call(payment.sender, "outcomeOf", payment.id.hex())
+    return Answers(outcome["paid"], outcome["reserved"])
+
+
+@reads("answers")
+def cli_answers(scene: Scene, payment: Payment) -> Answers:
+    """`receipt show` and `receipt verify` must agree, in text and in JSON."""
+    file = scene.net.folder / f"{payment.id.hex()}.receipt.json"
+    file.write_bytes(_receipt(scene, payment))
+    show = "receipt", "show", payment.sender.id.hex(), payment.id.hex()
+    verify = ["receipt", "verify", str(file), "--genesis", str(scene.net.genesis_file)]
+    answers = set()
+    for result in (
+        scene.command(payment.sender, *show),
+        CliRunner().invoke(app, [*verify, "--json"]),
+    ):
+        document = json.loads(result.stdout)
+        answers.add(Answers(document["paid"], document["reserved"]))
+    for result in (
+        scene.command(payment.sender, *show, as_json=False),
+        CliRunner().invoke(app, verify),
+    ):
+        lines = dict(re.findall(r"(?m)^(paid|reserved) +(yes|no)$", result.stdout))
+        answers.add(Answers(lines["paid"] == "yes", lines["reserved"] == "yes"))
+    (agreed,) = answers
+    return agreed
 
 
 @reads("statement", lambda statement: statement[:3])

@@ -82,10 +82,10 @@ class Scene:
     def root(self, bank: str) -> Account:
         return Account(self.net.account(bank), bank, ())
 
-    def command(self, account: Account, *words: object) -> Result:
-        """Run `tallystick WORDS --json` as the account's bank."""
+    def command(self, account: Account, *words: object, as_json: bool = True) -> Result:
+        """Run `tallystick WORDS` as the account's bank."""
         have_whole_command()
-        who = "--network", self.net.folder, "--as", account.bank, "--json"
+        who = "--network", self.net.folder, "--as", account.bank, *["--json"] * as_json
         return CliRunner().invoke(app, [str(each) for each in (*words, *who)])
 
     def get(self, server: Edge, path: str, bank: str = PAYER_BANK) -> bytes:

@@ -49,10 +49,11 @@ class Sender:
 
     def capture(self, payment: Payment, amount: str) -> None:
         """Capture as the payee. An interface that cannot leaves this to the SDK."""
-        assert self.scene.wallet(payment.payees[0]).capture(self._reference(payment), amount)
+        assert self.scene.wallet(payment.payees[0]).capture(self._reference(payment), amount).paid
 
     def void(self, payment: Payment) -> None:
-        assert self.scene.wallet(payment.payees[0]).void(self._reference(payment))
+        void = self.scene.wallet(payment.payees[0]).void(self._reference(payment))
+        assert (bool(void), void.paid, void.reserved) == (True, False, False)
 
     def _reference(self, payment: Payment) -> outcomes.Reference:
         return self.scene.wallet(payment.payer).resolve(payment.payer.id, payment.id).reference
@@ -99,6 +100,7 @@ class Sdk(Sender):
     def _read(self, outcome: outcomes.ReceiptOutcome) -> Outcome:
         status = getattr(outcome, "state", type(outcome).__name__.lower())
         assert bool(outcome) == (status == "settled")
+        assert outcome.reserved == (status == "held")
         reason = None if outcome else outcome.reason.code
         if outcome.payment is not None:
             return Outcome(status, reason, outcome.payment.amount_minor)
@@ -141,10 +143,12 @@ class Cli(Sender):
             self._succeed(payment.payer, "waiting", "cancel", payment.digest.hex())
 
     def capture(self, payment: Payment, amount: str) -> None:
-        self._succeed(payment.payees[0], "capture", self._authorization(payment), amount)
+        words = "capture", self._authorization(payment), amount
+        assert self._succeed(payment.payees[0], *words)["paid"]
 
     def void(self, payment: Payment) -> None:
-        self._succeed(payment.payees[0], "void", self._authorization(payment))
+        void = self._succeed(payment.payees[0], "void", self._authorization(payment))
+        assert (void["action"], void["paid"], void["reserved"]) == ("void", False, False)
 
     def outcome(self, payment: Payment) -> Outcome:
         return self._run(payment, "receipt", "show", payment.sender.id.hex(), payment.id.hex())
@@ -164,6 +168,7 @@ class Cli(Sender):
         document = json.loads(result.stdout)
         status = document.get("state", document["outcome"])
         assert result.exit_code == self.EXIT_CODES[status]
+        assert document["reserved"] == (status == "held")
         payment.id = bytes.fromhex(document["id"])  # a deal derives its own
         own = [leg for leg in document.get("legs", ()) if leg["payer"] == document["account"]]
         amount = sum(minor(each["amount"]) for each in own or [document])
@@ -255,12 +260,13 @@ class Npm(Sender):
         payment.id = bytes.fromhex(found["id"])  # a request derives its own
         status, reason, paid = found["status"], found["reason"], found["status"] == "SETTLED"
         assert found["final"] == (status not in ("HELD", "QUEUED"))
-        verdict = {"ok": found["final"], "paid": paid, "status": status, "reason": reason}
-        assert found["verdict"] == verdict
-        assert bool(minor(found["moved"])) == paid
-        if not found["capturer"]:
-            assert minor(found["moved"]) == (minor(found["amount"]) if paid else 0)
-        return Outcome(status.lower(), reason, minor(found["moved" if paid else "amount"]))
+        shared = {"paid": paid, "reserved": status == "HELD", "status": status, "reason": reason}
+        assert found["verdict"] == {"ok": found["final"], **shared}
+        assert {name: found[name] for name in shared} == shared
+        assert minor(found["moved"]) == (minor(found["amount"]) if paid else 0)
+        if found["capturer"]:
+            assert minor(found["authorized"]) == payment.first_outcome.amount
+        return Outcome(status.lower(), reason, minor(found["amount"]))
 
 
 class Erc20(Sender):

@@ -17,6 +17,13 @@ class Outcome(NamedTuple):
     amount: int
 
 
+class Answers(NamedTuple):
+    """Whether a payee was paid, and whether the payer's funds are reserved."""
+
+    paid: bool
+    reserved: bool
+
+
 class Verdict(NamedTuple):
     """What a verifier concludes from a receipt."""
 
@@ -116,6 +123,12 @@ class Payment:
     @property
     def outcome(self) -> Outcome:
         return _outcome_of(self._own_steps[-len(self.history.order.amounts) :])
+
+    @property
+    def answers(self) -> Answers:
+        """Derived from the payer's and the payees' balances, and not from any status."""
+        is_paid = any(step.booked > 0 for steps in self.history.payees for step in steps)
+        return Answers(is_paid, sum(step.moved - step.booked for step in self.history.payer) < 0)
 
     @property
     def verdict(self) -> Verdict:

@@ -74,9 +74,9 @@ class AuthorizationsMixin(InstructionsMixin):
                 transaction is ordered or has provably expired.
 
         Returns:
-            `Interim` with `is_authorized` set if the funds are reserved. That outcome is false in
-            an `if`, because nothing has been paid. Otherwise `Rejected` or `Expired`. A retry after
-            the capture returns `Settled` with the captured amount.
+            `Interim` with `reserved` and `is_authorized` set if the funds are reserved. It is false
+            in an `if`, because nothing has been paid. Otherwise `Rejected` or `Expired`. A retry
+            after the capture returns `Settled` with the captured amount.
 
         Raises:
             NotSent: An argument is invalid, or the network is below protocol level 5.
@@ -122,8 +122,8 @@ class AuthorizationsMixin(InstructionsMixin):
                 transaction is final or has provably expired.
 
         Returns:
-            `Settled` with the receipt of the payment, which shows the payer and the captured
-            amount. If no server returns that receipt, it has the receipt of the capture itself.
+            `Settled` and `paid`, with the receipt of the payment, which shows the payer and the
+            captured amount. If no server returns that receipt, it has that of the capture itself.
             `Rejected` has a reason such as ALREADY_CAPTURED, AUTHORIZATION_EXPIRED, VOIDED or
             DECLINED, and `advice`.
 
@@ -146,6 +146,7 @@ class AuthorizationsMixin(InstructionsMixin):
                 if isinstance(paid := await self._latest(reference), Settled):
                     earlier = outcome.settled_before
                     return replace(paid, settled_before=earlier, request_id=outcome.request_id)
+            return replace(outcome, stands_for_payment=True)
         return outcome
 
     async def void(
@@ -168,7 +169,8 @@ class AuthorizationsMixin(InstructionsMixin):
 
         Returns:
             The outcome of the void, which is a separate transaction. `Settled` means that the
-            authorization has ended. `Rejected` with ALREADY_CAPTURED means that it was paid.
+            authorization has ended; it is true in an `if`, and is not `paid`. `Rejected` with
+            ALREADY_CAPTURED means that the authorization was paid.
 
         Raises:
             NotSent: An argument is invalid. Nothing was sent.

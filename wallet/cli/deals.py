@@ -12,7 +12,7 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.wallet.cli.instruction_output import leg_document, leg_text
 from tallystick.wallet.cli.option_groups import grouped
 from tallystick.wallet.cli.options import TIMEOUT_S, Force, Holder, Json, Payer, Timeout
-from tallystick.wallet.cli.outcome_output import outcome_document
+from tallystick.wallet.cli.outcome_output import YES_NO, outcome_document
 from tallystick.wallet.cli.output import (
     DONE,
     NO,
@@ -23,6 +23,7 @@ from tallystick.wallet.cli.output import (
     moment,
     reporting_errors,
     show_json,
+    show_pairs,
 )
 from tallystick.wallet.cli.payment_requests import text_of
 from tallystick.wallet.cli.submission import send
@@ -175,9 +176,11 @@ def status(
         found, terms = holder.run(call, key=not holder.account)
         if json:
             own = None if found.outcome is None else outcome_document(found.outcome, terms)
-            show_json({"state": found.state, "differences": found.differences, "outcome": own})
+            state = {"state": found.state, "paid": found.paid, "reserved": found.reserved}
+            show_json(state | {"differences": found.differences, "outcome": own})
         else:
             typer.secho(found.state.value, bold=True)
+            show_pairs({"paid": YES_NO[found.paid], "reserved": YES_NO[found.reserved]})
             for each in found.differences:
                 typer.echo(escape_controls(each))
             if found.outcome is not None:

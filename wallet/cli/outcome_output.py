@@ -5,6 +5,7 @@ from typing import Any, Final
 
 import typer
 
+from tallystick.network.proofs.actions import ACTION_RESULTS
 from tallystick.network.proofs.aml_findings import DECISIONS
 from tallystick.network.proofs.governance_records import SCORE_MAX
 from tallystick.network.proofs.outcome_checks import moved_in
@@ -58,7 +59,6 @@ from tallystick.wallet.core.outcomes import (
     Interim,
     Outcome,
     Pending,
-    Proven,
     ReceiptOutcome,
     Received,
     Rejected,
@@ -71,6 +71,7 @@ EARLIER_ATTEMPT_HINT: Final = (
     "This is the outcome of an earlier attempt; nothing was sent now. An id can be used only "
     "once. Fix the cause, then run the command with a new --id or without one."
 )
+YES_NO: Final = {True: "yes", False: "no"}
 _DERIVED_IDS: Final = ("capture", "void")
 """The actions whose rejections a new id does not change."""
 
@@ -82,6 +83,8 @@ def outcome_document(outcome: Outcome, terms: Terms) -> dict[str, Any]:
     reference = outcome.reference
     document: dict[str, Any] = {
         "outcome": type(outcome).__name__.lower(),
+        "paid": outcome.paid,
+        "reserved": outcome.reserved,
         "account": reference.account.hex(),
         "id": reference.id.hex(),
         "uetr": uetr_of(reference.id),
@@ -94,6 +97,8 @@ def outcome_document(outcome: Outcome, terms: Terms) -> dict[str, Any]:
                     outcome.receipt.transaction, terms, moved_in(outcome.receipt.outcome)
                 )
             document |= _place(outcome)
+            if outcome.action:
+                document["action"] = outcome.action
             if outcome.was_queued:
                 document["was_queued"] = True
             own = (leg.asset for leg in outcome.legs if leg.payer == reference.account)
@@ -229,7 +234,7 @@ def show_outcome(outcome: Outcome, terms: Terms, json: bool) -> None:
     if json:
         show_json(document)
     else:
-        _say(document, outcome.advice if isinstance(outcome, Proven) else "")
+        _say(document, outcome.advice)
     if exit_of(outcome) != DONE:
         raise typer.Exit(exit_of(outcome))
 
@@ -242,8 +247,10 @@ def _say(document: dict[str, Any], advice: str) -> None:
     said = "queued" if document.get("state") == "queued" else document["outcome"]
     if said == "queued" and document["reason"] == "INSUFFICIENT_FUNDS":
         reason = ": INSUFFICIENT_FUNDS. The payment waits for incoming funds or for netting."
+    if said == "settled" and "action" in document:
+        said = ACTION_RESULTS[document["action"]]
     if document.get("settled_before") and SENT_RECORD.again:
-        done = "paid" if "payer" in document else "done"
+        done = "paid" if document["paid"] else "done"
         said = f"already {done}, in block {document['height']}; nothing was {done} now"
     old = SENT_RECORD.again and (document.get("rejected_before") or document.get("expired_before"))
     if old:
@@ -276,6 +283,7 @@ def show_details(document: dict[str, Any]) -> None:
             "holders": ", ".join(map(str, document.get("holders", ()))),
             "held by": document.get("node"),
             "state": document.get("state"),
+            **_money_pairs(document),
             "signed by": ", ".join(document.get("signed_by", ())) or None,
         }
     )
@@ -290,6 +298,20 @@ def show_details(document: dict[str, Any]) -> None:
         typer.echo(control_line(finding))
     if "fraud_score" in document:
         typer.echo(score_line(document["fraud_score"]))
+
+
+def _money_pairs(document: Mapping[str, Any]) -> dict[str, str]:
+    """Return the lines that say whether a transaction's amount was paid or is reserved.
+
+    A release or a rejected action shows the amount of another payment, whose state it does not
+    prove. A reader would take "no" for that state, so these lines are omitted.
+    """
+    if "action" in document:
+        has_freed_funds = document["action"] in ("void", "deny", "cancel")
+        is_known = document["paid"] or (has_freed_funds and document["outcome"] == "settled")
+    else:
+        is_known = "amount" in document or "legs" in document
+    return {name: YES_NO[document[name]] for name in ("paid", "reserved") if is_known}
 
 
 def score_document(receipt: Receipt | None) -> dict[str, Any] | None:

@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING, Any
 
 import typer
 
+from tallystick.network.proofs.actions import ACTION_RESULTS
 from tallystick.wallet.cli.outcome_output import outcome_document, payment_document, show_details
 from tallystick.wallet.cli.output import escape_controls, show_json
 
@@ -49,6 +50,7 @@ def show_verdict(
     elif verdict.ok:
         about = payment_document(proof.transaction, terms)
         about |= {"outcome": "absent", "height": verdict.height, "time_ms": verdict.time_ms}
+    about |= {"paid": verdict.paid, "reserved": verdict.reserved}
     if json:
         said: dict[str, Any] = {
             "verified": verdict.ok,
@@ -81,6 +83,8 @@ def show_verdict(
         waits = verdict.exit_code == EXIT_INTERIM
         how = f"VERIFIED AS OF HEIGHT {verdict.height} ONLY" if waits else "VERIFIED"
         what = verdict.status.name.lower() if verdict.status else ""
+        if verdict and verdict.action:
+            what = f"{ACTION_RESULTS[verdict.action]}. This receipt does not prove a payment"
         reason = f" ({verdict.reason.code}: {verdict.reason.sentence})" if verdict.reason else ""
         end = ". This is not the payment's final outcome" if waits else ""
         said_of = f"{how}, assurance {verdict.assurance}: {what}{reason}{end}"

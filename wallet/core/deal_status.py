@@ -76,6 +76,16 @@ class DealStatus:
     def __bool__(self) -> bool:
         return bool(self.state)
 
+    @property
+    def paid(self) -> bool:
+        """Whether all legs of these terms have settled."""
+        return bool(self.state)
+
+    @property
+    def reserved(self) -> bool:
+        """Whether your legs are reserved under this name, even if for other terms."""
+        return self.outcome is not None and self.outcome.reserved
+
     def __str__(self) -> str:
         return "; ".join((self.state.value, *self.differences))
 

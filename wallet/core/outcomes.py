@@ -3,17 +3,27 @@
 `Settled`, `Rejected` and `Expired` are final. `Received`, `Accepted`, `Pending` and `Interim`
 report progress and do not guarantee payment. `wallet.verification.response_checks` verifies the
 evidence.
+
+Every outcome has `paid` and `reserved`. Where the answer is always no, its type is
+`Literal[False]`, which lets a type checker narrow an `Outcome` in an `if`.
 """
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
-from typing import Final, TypeAlias, TypeGuard, TypeVar
+from typing import Final, Literal, TypeAlias, TypeGuard, TypeVar
 
 from tallystick.network.proofs import aml_findings as findings
+from tallystick.network.proofs.actions import ACTION_RESULTS, Action, decode_action
 from tallystick.network.proofs.hex_repr import readable
 from tallystick.network.proofs.non_inclusion import Absence
 from tallystick.network.proofs.outcome_checks import moved_in
-from tallystick.network.proofs.payment_details import Payment, PaymentFields, legs_in, payment_of
+from tallystick.network.proofs.payment_details import (
+    Payment,
+    PaymentFields,
+    legs_in,
+    payment_of,
+    sides_of,
+)
 from tallystick.network.proofs.postings import was_queued
 from tallystick.network.proofs.receipts import Receipt
 from tallystick.network.wire.ids import AccountId
@@ -57,12 +67,61 @@ class RuleFinding:
 
 class Told:
     """Base class of all outcomes. Only `Settled` is truthy, so `if outcome:` tests whether the
-    transaction settled.
+    transaction succeeded. Use `paid` to test whether money was paid.
     """
 
     __slots__ = ()
 
-    def __bool__(self) -> bool:
+    @property
+    def was_queued(self) -> bool:
+        """Whether the payment is in its bank's queue, or left it with this outcome."""
+        return False
+
+    @property
+    def advice(self) -> str:
+        """What to do about an outcome that did not settle. It can be empty."""
+        return ""
+
+    @property
+    def action(self) -> Action | None:
+        """What the transaction does to a pending payment: "capture", "void", "release", "deny" or
+        "cancel". None for other transactions, and for an outcome without a proof.
+        """
+        return None
+
+
+class _NotSettled(Told):
+    """The answers of every outcome other than `Settled`."""
+
+    __slots__ = ()
+
+    def __bool__(self) -> Literal[False]:
+        return False
+
+    @property
+    def paid(self) -> Literal[False]:
+        """False, because this outcome proves no payment. One that is not final may still pay."""
+        return False
+
+
+class _NotInterim(Told):
+    """The answers of every outcome other than `Interim`."""
+
+    __slots__ = ()
+
+    @property
+    def reserved(self) -> Literal[False]:
+        """False, because this outcome proves no reservation of funds."""
+        return False
+
+    @property
+    def is_authorized(self) -> Literal[False]:
+        """False, because this outcome is not an authorization that awaits capture."""
+        return False
+
+    @property
+    def is_queued(self) -> Literal[False]:
+        """False, because this outcome is not a payment in its bank's queue."""
         return False
 
 
@@ -145,6 +204,13 @@ class Proven(Told, PaymentFields):
         return "" if reason is None else advice_for(reason, self._transaction)
 
     @property
+    def action(self) -> Action | None:
+        """What the transaction does to a pending payment: "capture", "void", "release", "deny" or
+        "cancel". None for other transactions.
+        """
+        return decode_action(self._signed)
+
+    @property
     def _transaction(self) -> Transaction | None:
         raw = self._signed
         return decode(raw) if raw and later_kind(raw) is None else None
@@ -166,8 +232,11 @@ class Proven(Told, PaymentFields):
 
 
 @dataclass(frozen=True, slots=True, eq=False)
-class Settled(Proven):
+class Settled(Proven, _NotInterim):
     """Final outcome: the transaction was executed as signed.
+
+    The transaction need not be a payment. A void or a new account is also `Settled`, and is not
+    `paid`.
 
     Attributes:
         reference: The transaction's identifiers.
@@ -186,19 +255,31 @@ class Settled(Proven):
     """True if the transaction had settled before this call, so that this call paid nothing."""
     request_id: str = field(default="", repr=False)
     """Id of the call that returned this outcome, as it appears in the nodes' logs."""
+    stands_for_payment: bool = field(default=False, repr=False)
+    """True if `Wallet.capture` returned the capture's receipt in place of the payment's, which no
+    server returned.
+    """
 
     __repr__ = readable
 
-    def __bool__(self) -> bool:
+    def __bool__(self) -> Literal[True]:
         return True
+
+    @property
+    def paid(self) -> bool:
+        """Whether a payee received money. With `settled_before`, an earlier call paid it."""
+        return self.stands_for_payment or bool(sides_of(self._signed, {})[0])
 
     def __str__(self) -> str:
         opened = "" if self.opened is None else f"opened account {self.opened.hex()}"
-        return self._line("already settled" if self.settled_before else "settled", opened)
+        result = ACTION_RESULTS[action] if (action := self.action) else "settled"
+        if self.settled_before:
+            result = f"{result} earlier" if action else "already settled"
+        return self._line(result, opened)
 
 
 @dataclass(frozen=True, slots=True, eq=False)
-class Rejected(Proven):
+class Rejected(Proven, _NotSettled, _NotInterim):
     """Final outcome: the transaction was ordered and the ledger rejected it. No money moved, and
     the id cannot be reused.
 
@@ -249,7 +330,7 @@ class DeadlineEvidence:
 
 
 @dataclass(frozen=True, slots=True, eq=False)
-class Expired(Proven):
+class Expired(Proven, _NotSettled, _NotInterim):
     """Final outcome: the transaction did not settle before its deadline and never will.
 
     Attributes:
@@ -300,7 +381,7 @@ class Expired(Proven):
 
 
 @dataclass(frozen=True, slots=True)
-class Received(Told):
+class Received(_NotSettled, _NotInterim):
     """Non-final outcome: one node reports that it has stored the transaction durably.
 
     Attributes:
@@ -315,7 +396,7 @@ class Received(Told):
 
 
 @dataclass(frozen=True, slots=True)
-class Accepted(Told):
+class Accepted(_NotSettled, _NotInterim):
     """Non-final outcome: enough validators (f+1) to include an honest one have signed that they
     stored the transaction durably. The signatures have been verified.
 
@@ -331,7 +412,7 @@ class Accepted(Told):
 
 
 @dataclass(frozen=True, slots=True)
-class Pending(Told):
+class Pending(_NotSettled, _NotInterim):
     """Non-final outcome: one node reports that the transaction is in progress. Query again with
     `resolve`.
 
@@ -347,7 +428,7 @@ class Pending(Told):
 
 
 @dataclass(frozen=True, slots=True, eq=False)
-class Interim(Proven):
+class Interim(Proven, _NotSettled):
     """Non-final outcome: the payment was ordered, and is waiting for funds, for manual review, for
     its capture or for the other side of a deal. Query again with `resolve`.
 
@@ -374,6 +455,11 @@ class Interim(Proven):
     def __str__(self) -> str:
         state = "authorized" if self.is_authorized else self.state
         return self._line(f"{state} ({self.reason.code})")
+
+    @property
+    def reserved(self) -> bool:
+        """Whether the payer's funds are reserved. They are not while the payment is queued."""
+        return self.state == "held"
 
     @property
     def is_authorized(self) -> bool:

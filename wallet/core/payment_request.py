@@ -113,6 +113,11 @@ class RequestVerdict(StrEnum):
         """Return True for `PAID` only."""
         return self is RequestVerdict.PAID
 
+    @property
+    def paid(self) -> bool:
+        """Whether the payment pays the request. True for `PAID` only."""
+        return bool(self)
+
 
 class Share(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
     """One payee's part of a split.
