@@ -13,11 +13,12 @@ from msgspec.structs import replace
 
 from tallystick.contracts import outcomes
 from tallystick.contracts.authorization import may_open_accounts, may_replace_keys
+from tallystick.contracts.key_history import record_key_replacement
 from tallystick.contracts.limit_author import after_key_replacement
 from tallystick.contracts.outcomes import Decision, settled
-from tallystick.contracts.roles import holder_of
+from tallystick.contracts.roles import holder_of, is_governor
 from tallystick.contracts.state import Account, WorkingSet
-from tallystick.network.proofs.governance_records import FREEZE_AUTHORITY
+from tallystick.network.proofs.governance_records import FREEZE_AUTHORITY, SUCCESSOR
 from tallystick.network.wire.genesis import account_id
 from tallystick.network.wire.ids import ParticipantId
 from tallystick.network.wire.transactions import OpenAccount, ReplaceKeys
@@ -51,18 +52,34 @@ def replace_keys(working: WorkingSet, transaction: ReplaceKeys, account: Account
     transaction.
 
     Rejects with NOT_PERMITTED if that account (`transaction.holder`) does not exist or the sender
-    (`account`) may not change it. Only the freeze authority replaces its own keys, or its bank
-    could lift its orders. If they are lost, the governor assigns the role to another account.
+    (`account`) may not change it.
     """
     holder = working.accounts[transaction.holder]
     if holder is None or not may_replace_keys(account, holder):
         return outcomes.NOT_PERMITTED
-    is_by_bank = working.level.controls and account is not holder
-    if is_by_bank and transaction.holder == holder_of(working, FREEZE_AUTHORITY):
+    if account is not holder and _takes_over_role(working, transaction):
         return outcomes.NOT_PERMITTED
+    if working.level.independent_approvals:
+        record_key_replacement(working, transaction, holder)
     holder.keys, holder.threshold = transaction.keys, transaction.threshold
     working.changed[transaction.holder] = holder
     working.rekeyed.append(transaction.holder)
     if working.level.controls:
         after_key_replacement(working, transaction, holder.participant)
     return outcomes.SETTLED
+
+
+def _takes_over_role(working: WorkingSet, replacement: ReplaceKeys) -> bool:
+    """Return whether a bank would gain a network role by replacing the keys of an account it hosts.
+
+    If such an account loses its keys, the governor assigns the role to another account. A governor
+    without a successor has no such remedy, so its bank can still replace its keys.
+    """
+    level, holder = working.level, replacement.holder
+    if level.controls and holder == holder_of(working, FREEZE_AUTHORITY):
+        return True
+    if not level.independent_approvals or is_governor(working, replacement.account):
+        return False
+    if is_governor(working, holder):
+        return holder_of(working, SUCCESSOR) is not None
+    return any(holder == holder_of(working, role) for role in level.roles)

@@ -11,14 +11,15 @@ attestations are deleted by `tallystick.contracts.holds.expire_entries`.
 from collections.abc import Callable
 
 from tallystick.contracts import outcomes
+from tallystick.contracts.key_history import has_replaced_keys, keys_digest
 from tallystick.contracts.outcomes import Decision
-from tallystick.contracts.reviewers import is_same_customer, may_decide
-from tallystick.contracts.roles import bank_holder_of, holder_of, limit_author_of
+from tallystick.contracts.reviewers import Signer, is_same_person, may_decide, signer_of
+from tallystick.contracts.roles import bank_holder_of, holder_of, is_governor, limit_author_of
 from tallystick.contracts.state import Account, WorkingSet, decode_record
 from tallystick.network.proofs.governance_records import ATTESTER, SERVICES
 from tallystick.network.proofs.hold_records import ATTESTED_RECORD, AttestedRecord, attested_key
 from tallystick.network.wire.errors import present
-from tallystick.network.wire.transactions import Attest, Subject, Transaction
+from tallystick.network.wire.transactions import Attest, ExtendDay, Seize, Subject, Transaction
 from tallystick.network.wire.transactions.controls import NOT_ASSESSED, Assessment
 
 
@@ -26,7 +27,10 @@ def attest(working: WorkingSet, wish: Attest, sender: Account) -> Decision:
     """Store a service's attestation about a payment, or reject it with NOT_APPROVED."""
     if not _is_approved(working, wish, sender):
         return outcomes.NOT_APPROVED
-    record = AttestedRecord(1, wish.subject, wish.value, wish.basis, wish.valid_until_ms)
+    basis = wish.basis
+    if wish.subject == Subject.ENDORSEMENT and working.level.independent_approvals:
+        basis = keys_digest(sender)  # so that the endorsement does not outlive these keys
+    record = AttestedRecord(1, wish.subject, wish.value, basis, wish.valid_until_ms)
     working.written[attested_key(wish.account, wish.id)] = ATTESTED_RECORD.encode(record)
     return outcomes.ATTESTED
 
@@ -39,6 +43,8 @@ def _is_approved(working: WorkingSet, wish: Attest, sender: Account) -> bool:
         )
         return wish.account in (bank_holder_of(working, bank, ATTESTER), *network)
     if working.level.controls and wish.subject == Subject.ENDORSEMENT:
+        if working.level.independent_approvals and is_governor(working, wish.account):
+            return True
         authors = limit_author_of(working, None), limit_author_of(working, bank)
         return wish.account in authors or may_decide(working, wish.account, sender)
     role = SERVICES.get(wish.subject)  # type: ignore[call-overload]  # any number may be asked for
@@ -79,6 +85,7 @@ def assessment_of(working: WorkingSet, bank: int, digest: bytes, for_network: bo
         lambda role: holder_of(working, role),
         lambda service: _assessed_by(working, service, digest),
         for_network,
+        working.level.binding_orders,
     )
 
 
@@ -87,28 +94,47 @@ def combined_assessment(
     holder: Callable[[str], bytes | None],
     said_by: Callable[[bytes | None], Assessment],
     for_network: bool,
+    binding_orders: bool = False,
 ) -> Assessment:
     """Combine the assessment of a bank's attester with those of the network's services.
 
     If the network has a scoring service, only its score counts for the network's rows, so a bank
-    cannot replace it with a lower one. A screening hit from either service counts.
+    cannot replace it with a lower one. A screening hit from either service counts. With
+    `binding_orders`, a bank's "no hit" does not stand in for the network's screening service.
     """
     score = own.score
     if score is None or (for_network and holder(SERVICES[Subject.SCORE])):
         score = said_by(holder(SERVICES[Subject.SCORE])).score
-    results = own.screening_hit, said_by(holder(SERVICES[Subject.SCREENING])).screening_hit
-    hit = None if results == (None, None) else any(results)
+    screener = holder(SERVICES[Subject.SCREENING])
+    hit = said_by(screener).screening_hit
+    if own.screening_hit or (hit is None and not (binding_orders and for_network and screener)):
+        hit = own.screening_hit
     return Assessment(score, hit, own.monitoring_hold)
 
 
 def is_endorsed(working: WorkingSet, wish: Transaction, endorser: bytes) -> bool:
-    """Return whether `endorser` has endorsed the transaction and is a second person: an account of
-    another customer that shares no key with the transaction's signers.
+    """Return whether `endorser` has endorsed the transaction and is a second person.
+
+    From level 7, replacing the endorser's keys voids its endorsements.
     """
     record = _current(working, endorser, working.taken[wish.account + wish.id])
     if record is None or record.subject != Subject.ENDORSEMENT:
         return False
-    if is_same_customer(working, endorser, wish.account):
-        return False
     account = present(working.accounts[endorser], "the sender of an attestation does not exist")
-    return all(witness.key not in account.keys for witness in wish.witnesses)
+    if has_replaced_keys(working, endorser) and record.basis != keys_digest(account):
+        return False
+    return not is_same_person(working, Signer(endorser, account.keys), signer_of(wish))
+
+
+def has_two_approvals(
+    working: WorkingSet, transaction: Seize | ExtendDay, *, trusts_keys: bool, may_cosign: bool
+) -> bool:
+    """Return whether two people approved a transaction: by two keys, or by its cosigner.
+
+    Any account can give itself a second key. From level 7, two keys therefore count only with
+    `trusts_keys`: if the sender is the appointing account, or that account confirmed the keys.
+    `may_cosign` is whether the cosigner's account is eligible.
+    """
+    if len(transaction.witnesses) >= 2 and (trusts_keys or not working.level.independent_approvals):
+        return True
+    return may_cosign and is_endorsed(working, transaction, transaction.cosigner)

@@ -18,6 +18,7 @@ from tallystick.contracts.aml.rules.fraud_score import R28
 from tallystick.contracts.aml.rules.per_payment import R01
 from tallystick.contracts.aml.rules.rolling_total import R04
 from tallystick.contracts.attestations import is_endorsed
+from tallystick.contracts.key_history import confirm_authority_keys
 from tallystick.contracts.limit_author import before_role_changes
 from tallystick.contracts.outcomes import Decision, rejected
 from tallystick.contracts.roles import (
@@ -31,6 +32,7 @@ from tallystick.network.proofs.governance_records import (
     ASSETS,
     ASSETS_KEY,
     COMPLIANCE,
+    FREEZE_AUTHORITY,
     GOVERNOR,
     LIFE,
     LIFE_KEY,
@@ -227,6 +229,8 @@ def _write(working: WorkingSet, wish: Change | ChangePolicy) -> None:
     for role in wish.roles:
         given = RoleRecord(1, role.holder, role.after_ms, *signed)
         working.written[role_key(role.role)] = ROLE.encode(given)
+        if role.role == FREEZE_AUTHORITY and working.level.independent_approvals:
+            confirm_authority_keys(working, role.holder)
     for each in wish.assets:
         decimals = decimals_of(each.code)
         working.assets[each.code] = Asset(1, decimals, each.issuer, each.supply_cap_minor, 0)

@@ -24,6 +24,7 @@ from tallystick.contracts.clearance import deliver, is_debit_stopped
 from tallystick.contracts.expiry_index import schedule, unschedule
 from tallystick.contracts.outcomes import Decision, held, interim, rejected
 from tallystick.contracts.queues.interbank import find_pending_stop_reason
+from tallystick.contracts.restrictions import may_recall
 from tallystick.contracts.reviewers import approve_release, may_decide
 from tallystick.contracts.state import (
     Account,
@@ -47,7 +48,7 @@ from tallystick.network.proofs.receipts import Cause, Finding, Status
 from tallystick.network.wire.errors import broken, present
 from tallystick.network.wire.ids import TxDigest
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.network.wire.transactions import Decide, Payment, Ruling
+from tallystick.network.wire.transactions import Decide, Payment, Resolve, Ruling
 from tallystick.network.wire.transactions.codec import decode_canonical, encode
 
 _HELD: Final = int(Status.HELD)
@@ -140,6 +141,27 @@ def decide(working: WorkingSet, wish: Decide, sender: Account) -> Decision:
             return rejected(stop_reason)
         _end(working, key, record, Cause.RELEASED)
     return result if isinstance(result, Decision) else outcomes.SETTLED
+
+
+def recall_held(working: WorkingSet, denial: Resolve, payer: Account) -> Decision:
+    """Deny a held `Payment` for the freeze authority, so that its funds can be seized.
+
+    The authority sends a `Resolve`, because a `Decide` names only payments of the sender's bank.
+    Rejects with NOT_PENDING, also if the sender may not do this, or PAYMENT_DIFFERS.
+    """
+    key = waiting_key(payer.participant, denial.payment)
+    record = _record_at(working, key) if working.level.binding_orders else None
+    if record is None or working.state.record(key) is None:
+        return rejected(RejectReason.NOT_PENDING)
+    payment = _payment_of(record)
+    is_named = (payment.account, payment.id) == (denial.payer, denial.payment_id)
+    if not (is_named and may_recall(working, denial.account, denial.payer, (payment.asset,))):
+        return rejected(RejectReason.NOT_PENDING)
+    if (denial.asset, denial.amount_minor) != (payment.asset, payment.amount_minor):
+        return outcomes.PAYMENT_DIFFERS
+    is_overdue = payment.valid_until_ms < working.time_ms
+    _end(working, key, record, Cause.LAPSED if is_overdue else Cause.DENIED)
+    return outcomes.SETTLED
 
 
 def _money_of(said: Decide | Payment) -> tuple[bytes, str, int]:

@@ -9,7 +9,7 @@ The ledger compares accounts and keys. It cannot tell whether two keys belong to
 
 from tallystick.contracts.attestations import is_endorsed
 from tallystick.contracts.roles import bank_holder_of, holder_of, key_of_role, limit_author_of
-from tallystick.contracts.state import WorkingSet
+from tallystick.contracts.state import WorkingSet, decode_record
 from tallystick.network.proofs.governance_records import (
     AUTHOR_NOTICE_MS,
     LIMIT_AUTHOR,
@@ -40,20 +40,31 @@ def after_key_replacement(working: WorkingSet, wish: ReplaceKeys, bank: int) -> 
     """Start a notice period if the root account of `bank` has replaced a limit author's keys.
 
     The root account may know the new keys, so the author's endorsements do not count meanwhile. A
-    new author whose predecessor is still required has to wait a full period again.
+    new author whose predecessor is still required has to wait a full period again. From level 7,
+    replacing the predecessor's keys does not extend the period.
     """
     if wish.account == wish.holder:
         return
     holders = holder_of(working, LIMIT_AUTHOR), bank_holder_of(working, bank, LIMIT_AUTHOR)
     for owner, holder in zip((None, bank), holders, strict=True):
         author = limit_author_of(working, owner)
-        if author is not None and wish.holder in (author, holder):
+        if author is None or wish.holder not in (author, holder):
+            continue
+        notice = decode_record(ROLE, working.record(key_of_role(owner, OUTGOING_AUTHOR)))
+        if notice is not None and wish.holder != holder and working.level.independent_approvals:
+            _give_notice(working, wish, owner, NO_ACCOUNT, notice.after_ms)
+        else:
             _give_notice(working, wish, owner, NO_ACCOUNT if wish.holder == author else author)
 
 
 def _give_notice(
-    working: WorkingSet, wish: Change | ChangePolicy | ReplaceKeys, bank: int | None, author: bytes
+    working: WorkingSet,
+    wish: Change | ChangePolicy | ReplaceKeys,
+    bank: int | None,
+    author: bytes,
+    until_ms: int | None = None,
 ) -> None:
-    until_ms = working.time_ms + AUTHOR_NOTICE_MS
+    """Require `author` until `until_ms`, which defaults to the end of a full notice period."""
+    until_ms = until_ms or working.time_ms + AUTHOR_NOTICE_MS
     record = RoleRecord(1, AccountId(author), until_ms, working.height, wish.account, wish.id)
     working.written[key_of_role(bank, OUTGOING_AUTHOR)] = ROLE.encode(record)

@@ -196,7 +196,7 @@ _LEVEL_7: Final = replace(
     _LEVEL_6,
     number=7,
     kinds=(*_LEVEL_6.kinds, (24, "replace_seed")),
-    records=(*_LEVEL_6.records, ("approval-seeds", 1)),
+    records=(*_LEVEL_6.records, ("approval-seeds", 1), ("authority-keys", 1), ("former-keys", 1)),
     golden="7b25c4474237e48e6e6c290ec14e09ab04c2ca11643def4bab62009688ccc981",
     independent_approvals=True,
     binding_orders=True,

@@ -10,9 +10,11 @@ from typing import Final
 from tallystick.contracts import outcomes, pending
 from tallystick.contracts.aml.controls import Credit
 from tallystick.contracts.authorization import meets_threshold
+from tallystick.contracts.holds import recall_held
 from tallystick.contracts.outcomes import Decision, rejected
 from tallystick.contracts.pending import Pending
 from tallystick.contracts.queues.interbank import find_pending_stop_reason
+from tallystick.contracts.restrictions import may_recall
 from tallystick.contracts.reviewers import approve_release, is_same_customer, may_decide
 from tallystick.contracts.seeds import find_approval_key
 from tallystick.contracts.state import Account, WorkingSet, decode_record
@@ -46,7 +48,8 @@ def resolve(working: WorkingSet, wish: Resolve, sender: Account) -> Decision:
     key = pending_key(payer.participant, wish.payer, wish.payment_id)
     record = pending.record_at(working, key)
     if record is None or record.digest != wish.payment:
-        return _NOT_PENDING
+        is_denial = wish.action == ResolveAction.DENY
+        return recall_held(working, wish, payer) if is_denial else _NOT_PENDING
     if not _is_entitled(working, wish, sender, payer, record):
         return _NOT_PENDING
     if not record.state:
@@ -79,6 +82,9 @@ def _is_entitled(
         return wish.account == record.capturer
     if wish.action == ResolveAction.CANCEL:
         return wish.account == wish.payer
+    assets = dict(record.reserved)
+    if wish.action == ResolveAction.DENY and may_recall(working, wish.account, wish.payer, assets):
+        return True
     if sender.participant != payer.participant or not may_decide(working, wish.account, sender):
         return False
     # A reviewer or root account must not take back its own authorization.

@@ -4,25 +4,38 @@ A bank's reviewers restrict its own accounts. The freeze authority restricts any
 it can lift its orders. `tallystick.contracts.clearance` applies restrictions to payments.
 """
 
+from collections.abc import Iterable
+
 from tallystick.contracts import outcomes
-from tallystick.contracts.aml.control_state import ControlState
+from tallystick.contracts.aml.controls import Credit
 from tallystick.contracts.aml.measures.definition import Attempt
 from tallystick.contracts.aml.profile import STOPS_CREDITS, STOPS_DEBITS, Profile
 from tallystick.contracts.aml.restriction_changes import (
     after_restrict,
     after_screening_hit,
     after_seizure,
-    seizure_grounds,
+    covers_seizure,
 )
-from tallystick.contracts.attestations import is_endorsed
+from tallystick.contracts.attestations import has_two_approvals
 from tallystick.contracts.authorization import ROOT_SERIAL
+from tallystick.contracts.key_history import confirmed_authority_keys
 from tallystick.contracts.outcomes import Decision, rejected
-from tallystick.contracts.reviewers import may_decide, may_manage
-from tallystick.contracts.roles import holder_of, is_banks_own
+from tallystick.contracts.reviewers import (
+    Signer,
+    is_same_customer,
+    is_same_person,
+    may_decide,
+    may_manage,
+    signer_of,
+)
+from tallystick.contracts.roles import holder_of, is_banks_own, is_governor
 from tallystick.contracts.state import Account, WorkingSet
 from tallystick.network.proofs.control_records import Restriction
 from tallystick.network.proofs.governance_records import FREEZE_AUTHORITY
 from tallystick.network.wire.digest import ZERO
+from tallystick.network.wire.errors import present
+from tallystick.network.wire.genesis import account_id
+from tallystick.network.wire.ids import ParticipantId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Restrict, Seize
 
@@ -43,13 +56,15 @@ def restrict(working: WorkingSet, wish: Restrict, sender: Account) -> Decision:
         state = working.controls.of_customer(holder.participant, state.customer)
     if wish.asset and working.assets[wish.asset] is None:
         return outcomes.UNKNOWN_ASSET
-    before = state.restriction(wish.by_authority, wish.reference)
-    if not (wish.add or (before is not None and before.flags & wish.lift)):
+    changes = after_restrict(state, wish, working.height, per_asset=working.level.binding_orders)
+    if not changes:
         return rejected(RejectReason.NO_RESTRICTION)
     # A bank's plain restriction always fits, so screening hits cannot prevent a freeze.
-    if before is None and wish.reference != ZERO and not state.has_room(wish.by_authority):
+    always_fits = wish.reference == ZERO and not state.restrictions_under(False, ZERO)
+    if changes[-1].before is None and not (always_fits or state.has_room(wish.by_authority)):
         return rejected(RejectReason.TOO_MANY_RESTRICTIONS)
-    state.put_restriction(after_restrict(state, wish, working.height))
+    for change in changes:
+        state.replace_restriction(*change)
     working.controls.invalidate()
     return outcomes.SETTLED
 
@@ -74,24 +89,56 @@ def block_screening_hit(
     working: WorkingSet, profile: Profile, attempt: Attempt, free_minor: int
 ) -> None:
     """Block the amount of a payment with a screening hit; see `after_screening_hit`."""
-    state, is_pooled = profile.own, is_banks_own(working, profile.name)
-    hit = after_screening_hit(state, profile.asset, attempt, free_minor, working.height, is_pooled)
-    if hit is not None:
-        state.put_restriction(hit)
+    change = after_screening_hit(
+        profile.own,
+        profile.asset,
+        attempt,
+        free_minor,
+        working.height,
+        is_pooled=is_banks_own(working, profile.name),
+        per_asset=working.level.binding_orders,
+    )
+    if change is not None:
+        profile.own.replace_restriction(*change)
         working.controls.invalidate()
 
 
+def may_recall(
+    working: WorkingSet, sender_id: bytes, payer_id: bytes, assets: Iterable[str]
+) -> bool:
+    """Return whether the sender may deny a payment that reserves `assets`, as freeze authority.
+
+    From level 7, it may if one of its orders stops the payer's debits, or blocks more of such an
+    asset than the payer has available. It cannot take back a payment of its own.
+    """
+    if not working.level.binding_orders or sender_id != holder_of(working, FREEZE_AUTHORITY):
+        return False
+    if is_same_customer(working, sender_id, payer_id):
+        return False
+    payer = present(working.accounts[payer_id], "the payer of a pending payment does not exist")
+    return any(
+        _is_under_order(working.controls.full_profile(payer_id, asset), payer.balance(asset))
+        for asset in assets
+    )
+
+
 def seize(working: WorkingSet, wish: Seize, sender: Account) -> Decision:
-    """Move restricted money to another account. No limit applies, and nothing is counted.
+    """Move restricted money to another account, whatever the holder's limits are.
+
+    From level 7, a bank's seizure is subject to the network's rows for the creditor.
 
     Rejects with the first that applies of NOT_PERMITTED, UNKNOWN_HOLDER, ENDORSEMENT_MISSING,
     UNKNOWN_ASSET, UNKNOWN_CREDITOR, SAME_ACCOUNT, NO_RESTRICTION, INSUFFICIENT_FUNDS,
-    NOT_A_BLOCKED_ACCOUNT and UNDER_ORDER.
+    NOT_A_BLOCKED_ACCOUNT, UNDER_ORDER and SEIZURE_OVER_LIMIT.
     """
     holder = _target(working, wish, sender)
     if isinstance(holder, Decision):
         return holder
-    if not _has_two_signers(working, wish, sender):
+    trusts_keys, may_cosign = (
+        _trusts_keys(working, wish, sender),
+        _may_cosign(working, wish, sender),
+    )
+    if not has_two_approvals(working, wish, trusts_keys=trusts_keys, may_cosign=may_cosign):
         return rejected(RejectReason.ENDORSEMENT_MISSING)
     asset, creditor = wish.asset, working.accounts[wish.creditor]
     if working.assets[asset] is None:
@@ -99,7 +146,8 @@ def seize(working: WorkingSet, wish: Seize, sender: Account) -> Decision:
     if creditor is None or creditor is holder:
         return outcomes.UNKNOWN_CREDITOR if creditor is None else outcomes.SAME_ACCOUNT
     profile = working.controls.full_profile(wish.holder, asset)
-    grounds = _grounds(profile, wish)
+    states = filter(None, (profile.own, profile.customer))
+    grounds = next((state for state in states if covers_seizure(state, wish)), None)
     if grounds is None:
         return rejected(RejectReason.NO_RESTRICTION)
     spare_minor = holder.balance(asset) - wish.amount_minor
@@ -108,7 +156,13 @@ def seize(working: WorkingSet, wish: Seize, sender: Account) -> Decision:
     fault = None if wish.by_authority else _bank_fault(working, wish, profile, spare_minor)
     if fault is not None:
         return rejected(fault)
-    _reduce_block(working, wish, *grounds)
+    if working.level.binding_orders and not wish.by_authority:
+        credit = Credit(wish.holder, wish.creditor, asset, wish.amount_minor)
+        if not working.controls.admit_seized(credit, working.taken[wish.account + wish.id]):
+            return rejected(RejectReason.SEIZURE_OVER_LIMIT)
+    if (change := after_seizure(grounds, wish)) is not None:
+        grounds.replace_restriction(*change)
+        working.controls.invalidate()
     working.add_balance(wish.holder, asset, -wish.amount_minor)
     # The hourly totals leave this debit out, so statements prove it with these counters.
     holder.began += 1
@@ -117,21 +171,33 @@ def seize(working: WorkingSet, wish: Seize, sender: Account) -> Decision:
     return outcomes.SETTLED
 
 
-def _has_two_signers(working: WorkingSet, wish: Seize, sender: Account) -> bool:
-    if len(wish.witnesses) >= 2:
-        return True
-    second = working.accounts[wish.cosigner]
-    if second is None or second.participant != sender.participant:
+def _trusts_keys(working: WorkingSet, seizure: Seize, sender: Account) -> bool:
+    """Return whether the sender is the appointing account, or signed with two confirmed keys."""
+    if not seizure.by_authority:
+        return sender.serial == ROOT_SERIAL
+    confirmed = set(confirmed_authority_keys(working)).intersection(signer_of(seizure).keys)
+    return len(confirmed) >= 2 or is_governor(working, seizure.account)
+
+
+def _may_cosign(working: WorkingSet, seizure: Seize, sender: Account) -> bool:
+    """Return whether the cosigner is a reviewer or the root account of the sender's bank.
+
+    From level 7, the governor can cosign for the freeze authority, and a reviewer cannot if the
+    authority could have appointed it.
+    """
+    cosigner = working.accounts[seizure.cosigner]
+    if cosigner is None:
         return False
-    return may_decide(working, wish.cosigner, second) and is_endorsed(working, wish, wish.cosigner)
-
-
-def _grounds(profile: Profile, wish: Seize) -> tuple[ControlState, Restriction] | None:
-    """Return the restriction that covers a seizure, and the controls that contain it."""
-    for state in filter(None, (profile.own, profile.customer)):
-        if (found := seizure_grounds(state, wish)) is not None:
-            return state, found
-    return None
+    if seizure.by_authority and working.level.independent_approvals:
+        if is_governor(working, seizure.cosigner):
+            return True
+        root_id = account_id(working.chain, ParticipantId(sender.participant), ROOT_SERIAL)
+        root = Signer(root_id, present(working.accounts[root_id], "a bank has no root").keys)
+        governs = is_governor(working, root_id) or is_governor(working, seizure.account)
+        if not governs and is_same_person(working, root, signer_of(seizure)):
+            return False
+    is_colleague = cosigner.participant == sender.participant
+    return is_colleague and may_decide(working, seizure.cosigner, cosigner)
 
 
 def _bank_fault(
@@ -140,23 +206,22 @@ def _bank_fault(
     target = working.controls.profiles[wish.creditor, wish.asset]
     if target is None or target.bank != profile.bank or not target.flags & STOPS_DEBITS:
         return RejectReason.NOT_A_BLOCKED_ACCOUNT
-    orders = _orders(profile)
-    ordered_minor = sum(each.amount_minor for each in orders if each.asset == wish.asset)
-    if spare_minor < ordered_minor or any(each.flags & STOPS_DEBITS for each in orders):
+    if working.level.binding_orders and target.customer is not None:
+        return RejectReason.NOT_A_BLOCKED_ACCOUNT
+    if _is_under_order(profile, spare_minor):
         return RejectReason.UNDER_ORDER
     refuses = any(each.flags & STOPS_CREDITS for each in _orders(target))
     return RejectReason.UNDER_ORDER if refuses else None
+
+
+def _is_under_order(profile: Profile, available_minor: int) -> bool:
+    """Return whether orders stop an account's debits, or block more than `available_minor`."""
+    orders = _orders(profile)
+    ordered_minor = sum(order.amount_minor for order in orders if order.asset == profile.asset)
+    return available_minor < ordered_minor or any(order.flags & STOPS_DEBITS for order in orders)
 
 
 def _orders(profile: Profile) -> list[Restriction]:
     """Return the freeze authority's restrictions on an account and its customer."""
     states = filter(None, (profile.own, profile.customer))
     return [each for state in states for each in state.restrictions if each.by_authority]
-
-
-def _reduce_block(
-    working: WorkingSet, wish: Seize, state: ControlState, found: Restriction
-) -> None:
-    if (left := after_seizure(found, wish)) is not None:
-        state.put_restriction(left)
-        working.controls.invalidate()

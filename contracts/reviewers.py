@@ -3,10 +3,12 @@
 Their decisions are applied in `tallystick.contracts.holds` and `tallystick.contracts.resolutions`.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
+from typing import NamedTuple
 
 from tallystick.contracts import outcomes
 from tallystick.contracts.authorization import ROOT_SERIAL
+from tallystick.contracts.key_history import with_former_keys
 from tallystick.contracts.outcomes import Decision
 from tallystick.contracts.state import Account, WorkingSet, decode_record
 from tallystick.network.proofs.governance_records import (
@@ -17,7 +19,26 @@ from tallystick.network.proofs.governance_records import (
 )
 from tallystick.network.proofs.hold_records import FirstApproval
 from tallystick.network.wire.errors import present
-from tallystick.network.wire.transactions import Appoint, Decide, Instruction, Payment, Resolve
+from tallystick.network.wire.transactions import (
+    Appoint,
+    Decide,
+    Instruction,
+    Payment,
+    Resolve,
+    Transaction,
+)
+
+
+class Signer(NamedTuple):
+    """An account, and those of its keys that stand for the person who acted."""
+
+    account: bytes
+    keys: Iterable[bytes]
+
+
+def signer_of(transaction: Transaction) -> Signer:
+    """Return a transaction's sender with the keys that signed it."""
+    return Signer(transaction.account, tuple(witness.key for witness in transaction.witnesses))
 
 
 def appointment_of(working: WorkingSet, participant: int) -> AppointmentRecord | None:
@@ -60,6 +81,16 @@ def is_same_customer(working: WorkingSet, first: bytes, second: bytes) -> bool:
     return second in working.controls.of_customer(bank, customer).members
 
 
+def is_same_person(working: WorkingSet, first: Signer, second: Signer) -> bool:
+    """Return whether two signers have a customer or a key in common, and so count as one person.
+
+    From level 7, this includes the keys that either account had before it replaced them itself.
+    """
+    if is_same_customer(working, first.account, second.account):
+        return True
+    return not with_former_keys(working, *first).isdisjoint(with_former_keys(working, *second))
+
+
 def approve_release(
     working: WorkingSet,
     wish: Decide | Resolve,
@@ -74,23 +105,28 @@ def approve_release(
     rejection. A reviewer cannot approve twice, or approve a payment that they signed or that comes
     from an account of their own customer.
     """
-    keys = tuple(witness.key for witness in wish.witnesses)
-    signed = {witness.key for witness in payment.witnesses}
-    if is_same_customer(working, wish.account, payment.account) or not signed.isdisjoint(keys):
+    reviewer, payer = signer_of(wish), signer_of(payment)
+    if is_same_person(working, reviewer, payer):
         return outcomes.OWN_PAYMENT
     appointment = appointment_of(working, sender.participant)
     if appointment is None or not any(appointment.needs_two(*each) for each in amounts):
         return None
-    first = next((each for each in earlier if _is_approval_valid(working, each)), None)
+    first = next((each for each in earlier if _is_approval_valid(working, each, payer)), None)
     if first is None:
-        return FirstApproval(wish.account, keys)
-    if is_same_customer(working, first.account, wish.account) or set(first.keys) & set(keys):
+        return FirstApproval(wish.account, tuple(reviewer.keys))
+    if is_same_person(working, Signer(first.account, first.keys), reviewer):
         return outcomes.SECOND_PERSON
     return None
 
 
-def _is_approval_valid(working: WorkingSet, first: FirstApproval) -> bool:
-    """Return whether the first approver is still a reviewer and its keys are still valid."""
+def _is_approval_valid(working: WorkingSet, first: FirstApproval, payer: Signer) -> bool:
+    """Return whether the first approver is still a reviewer and its keys are still valid.
+
+    From level 7, an approver who has since been linked to the payer no longer counts either.
+    """
+    approver = Signer(first.account, first.keys)
+    if working.level.independent_approvals and is_same_person(working, approver, payer):
+        return False
     account = present(
         working.accounts[first.account], "the account that gave the first approval no longer exists"
     )

@@ -304,7 +304,8 @@ HINTS = {
     RejectReason.LIMIT_EXCEEDED: "`tallystick account limits` shows what can still be sent. The "
     "id is used up, so send a smaller or later payment with a new id.",
     RejectReason.ENDORSEMENT_MISSING: "Write the transaction with --approvals FILE. The limit "
-    "author or cosigner then runs `tallystick approval endorse FILE` before it is sent.",
+    "author or cosigner then runs `tallystick approval endorse FILE` before it is sent. From "
+    "protocol level 7, a reviewer needs a cosigner even if two of its keys sign.",
     RejectReason.ALREADY_LINKED: "No account was linked. Check the customer number and key. "
     "`tallystick controls show ACCOUNT` shows an account's customer.",
     RejectReason.NO_CUSTOMER: "Link the account with `tallystick controls link`, or omit "
@@ -314,7 +315,9 @@ HINTS = {
     RejectReason.TOO_MANY_RESTRICTIONS: "Lift a restriction that is no longer needed. A bank can "
     "always restrict without --reference.",
     RejectReason.NOT_A_BLOCKED_ACCOUNT: "Open an account for seized funds, and run `tallystick "
-    "controls stop-debits` on it.",
+    "controls stop-debits` on it. Do not link it to a customer.",
+    RejectReason.SEIZURE_OVER_LIMIT: "Seize into a blocked account in a tier whose limits allow "
+    "the amount. `tallystick controls rules` lists the network's rules.",
     RejectReason.UNDER_ORDER: "`tallystick controls show ACCOUNT` lists the orders. Contact the "
     "freeze authority.",
     RejectReason.UNKNOWN_ASSET: "See `assets` in the genesis file.",

@@ -82,16 +82,18 @@ class ControlState(Struct, array_like=True, tag=1, gc=False):
         """Return the number of counters that `adopt` adds to a customer for this account."""
         return sum(tally is not None for _, flows in self.counters for tally in flows[:DEFERRED])
 
-    def restriction(self, by_authority: bool, reference: bytes) -> Restriction | None:
-        """Return the bank's or the authority's restriction with this reference, if any."""
-        wanted = by_authority, reference
-        return next((r for r in self.restrictions if (r.by_authority, r.reference) == wanted), None)
+    def restrictions_under(self, by_authority: bool, reference: bytes) -> list[Restriction]:
+        """Return the bank's or the authority's restrictions with this reference.
 
-    def put_restriction(self, changed: Restriction) -> None:
-        """Add or replace a restriction, or remove it if it has no flags."""
-        replaced = self.restriction(changed.by_authority, changed.reference)
-        kept = tuple(each for each in self.restrictions if each is not replaced)
-        self.restrictions = (*kept, changed) if changed.flags else kept
+        From level 7, each blocked asset has one, and at most one of them has further flags.
+        """
+        wanted = by_authority, reference
+        return [r for r in self.restrictions if (r.by_authority, r.reference) == wanted]
+
+    def replace_restriction(self, before: Restriction | None, after: Restriction) -> None:
+        """Add a restriction in place of `before`, or only remove that if `after` has no flags."""
+        kept = tuple(entry for entry in self.restrictions if entry is not before)
+        self.restrictions = (*kept, after) if after.flags else kept
 
     def has_room(self, by_authority: bool) -> bool:
         """Return whether one more restriction fits. A bank cannot use up the authority's share."""

@@ -17,7 +17,7 @@ from tallystick.contracts.aml.measures import Source
 from tallystick.contracts.aml.measures.definition import Attempt
 from tallystick.contracts.aml.profile import STOPS_CREDITS, Profile, RowFinding
 from tallystick.contracts.aml.rule_outcome import HOLD, REJECT
-from tallystick.contracts.aml.rule_sets import NO_RULES, Policy, policy_of
+from tallystick.contracts.aml.rule_sets import NO_RULES, Policy, Rule, policy_of
 from tallystick.contracts.work_meter import (
     CONTROLS_BYTES_PER_UNIT,
     WORK_COUNTER,
@@ -212,11 +212,29 @@ class Controls:
         """
         reports: list[tuple[Profile, Credit, IncomingFinding]] = []
         for at, (credit, profile) in enumerate(self._with_profiles(due)):
-            if profile is not None and not self._accepts(profile, credit, digest, reports):
+            if profile is not None and (
+                profile.flags & STOPS_CREDITS
+                or not self._accepts(profile, profile.rules.incoming, credit, digest, reports)
+            ):
                 for earlier in due[:at]:
                     self._count(earlier, -1)
                 return False
             self._count(credit, 1)
+        for report in reports:
+            self._record_incoming(*report)
+        return True
+
+    def admit_seized(self, credit: Credit, digest: bytes) -> bool:
+        """Apply the network's rows to a bank's seizure into a blocked account, and count it.
+
+        The bank's own rows and restrictions do not apply. The caller must move the funds at once.
+        """
+        profile = self.full_profile(credit.creditor, credit.asset)
+        rules = tuple(rule for rule in profile.rules.incoming if rule.source is Source.NETWORK)
+        reports: list[tuple[Profile, Credit, IncomingFinding]] = []
+        if not self._accepts(profile, rules, credit, digest, reports):
+            return False
+        profile.count(RECEIVED, credit.amount_minor, 1)
         for report in reports:
             self._record_incoming(*report)
         return True
@@ -300,14 +318,13 @@ class Controls:
     def _accepts(
         self,
         profile: Profile,
+        rules: tuple[Rule, ...],
         credit: Credit,
         digest: bytes,
         reports: list[tuple[Profile, Credit, IncomingFinding]],
     ) -> bool:
-        if profile.flags & STOPS_CREDITS:
-            return False
         attempt = Attempt(credit.amount_minor, 1, credit.debtor, digest)
-        verdict = profile.judge(profile.rules.incoming, attempt)
+        verdict = profile.judge(rules, attempt)
         if not verdict.action:
             return True
         about = self._ledger.height, digest, credit.asset

@@ -7,7 +7,7 @@ of the blocks can follow the calendar with the same code.
 from msgspec.structs import replace
 
 from tallystick.contracts import outcomes
-from tallystick.contracts.attestations import is_endorsed
+from tallystick.contracts.attestations import has_two_approvals
 from tallystick.contracts.authorization import may_issue
 from tallystick.contracts.outcomes import Decision, rejected
 from tallystick.contracts.reviewers import may_decide
@@ -54,10 +54,9 @@ def extend_day(working: WorkingSet, wish: ExtendDay, sender: Account) -> Decisio
         return outcomes.UNKNOWN_ASSET
     if not _is_operator(working, wish.account, asset.issuer):
         return outcomes.NOT_PERMITTED
-    if len(wish.witnesses) < 2 and not (
-        _is_operator(working, wish.cosigner, asset.issuer)
-        and is_endorsed(working, wish, wish.cosigner)
-    ):
+    appoints = may_issue(sender, asset) or is_governor(working, wish.account)
+    may_cosign = _is_operator(working, wish.cosigner, asset.issuer)
+    if not has_two_approvals(working, wish, trusts_keys=appoints, may_cosign=may_cosign):
         return rejected(RejectReason.ENDORSEMENT_MISSING)
     current = working.queues.calendar(wish.asset)
     return _store(working, wish, with_extension(current, wish, working.time_ms))

@@ -91,7 +91,7 @@ const TABLE = [
   [206n, "NO_CUSTOMER", true, "The account is not linked to a customer."],
   [207n, "NO_RESTRICTION", true, "The account has no restriction with this reference that the sender can lift or seize under."],
   [208n, "TOO_MANY_RESTRICTIONS", true, "The account or customer already has the maximum of 16 restrictions from this sender."],
-  [209n, "NOT_A_BLOCKED_ACCOUNT", true, "A bank can seize money only into one of its own accounts whose debits are stopped."],
+  [209n, "NOT_A_BLOCKED_ACCOUNT", true, "A bank can seize money only into one of its own accounts whose debits are stopped, and that belongs to no customer."],
   [210n, "UNDER_ORDER", true, "The money is subject to an order of the freeze authority, which the bank cannot override."],
   [220n, "AWAITING_CAPTURE", true, "The payment is authorized. Its funds are reserved until it is captured, is voided or expires."],
   [221n, "AWAITING_COUNTERPARTY", true, "This side of the deal is committed. Its funds are reserved until the counterparty commits."],
@@ -117,6 +117,7 @@ const TABLE = [
   [248n, "AWAITING_EARLIEST_TIME", true, "The payment is queued until its earliest settlement time."],
   [249n, "BEHIND_IN_QUEUE", true, "The payment is queued behind an urgent or high-priority payment of the same account."],
   [250n, "NOT_A_SETTLEMENT_ACCOUNT", true, "Only a bank's root account or settlement account can send a payment with an earliest time."],
+  [260n, "SEIZURE_OVER_LIMIT", true, "The seizure exceeds a limit that the network sets for the receiving account."],
   [270n, "BLOCKED_BY_QUEUE", true, "The paying account has an urgent or high payment queued ahead."],
 ];
 

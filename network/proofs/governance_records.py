@@ -25,6 +25,7 @@ from tallystick.network.wire.transactions import (
     Change,
     ChangePolicy,
     Height,
+    KeyBytes,
     Subject,
     TimeMs,
     TwoAbove,
@@ -33,6 +34,8 @@ from tallystick.network.wire.transactions import (
 RULES_KEY: Final = b"rules"
 ASSETS_KEY: Final = b"assets"
 LIFE_KEY: Final = b"life"
+AUTHORITY_KEYS_KEY: Final = b"authority-keys"
+FORMER_KEYS: Final = b"former-keys/"
 
 LIMITS_MAX: Final = 1_000
 """The maximum entries in the `rules` record, as in genesis. 64 assets × 4 tiers × 3 rules is
@@ -231,6 +234,17 @@ class AppointmentRecord(Struct, array_like=True, frozen=True, forbid_unknown_fie
         return bool(above) and amount_minor > above.get(asset, 0)
 
 
+class KeysRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
+    """A state record of public keys, from level 7. See `tallystick.contracts.key_history`.
+
+    `authority-keys` has the freeze authority's keys at its assignment. `former-keys/` ‖ account has
+    the keys that an account had from its bank before it replaced them itself.
+    """
+
+    format: Literal[1]
+    keys: Annotated[tuple[KeyBytes, ...], Meta(max_length=bounds.SIGNATURES_MAX)]
+
+
 class AssetsRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
     """The `assets` record, which lists the codes of the assets added since genesis, sorted."""
 
@@ -254,12 +268,17 @@ LIMITS: Final = Codec(LimitsRecord, bytes_max=131_072)
 TIER: Final = Codec(TierRecord, bytes_max=128)
 ROLE: Final = Codec(RoleRecord, bytes_max=128)
 APPOINTMENT: Final = Codec(AppointmentRecord, bytes_max=4_096)
+KEYS: Final = Codec(KeysRecord, bytes_max=1_024)
 ASSETS: Final = Codec(AssetsRecord, bytes_max=1_024)
 LIFE: Final = Codec(GovernorActivityRecord, bytes_max=16)
 
 
 def tier_key(account: bytes) -> bytes:
     return TIER_KEY + account
+
+
+def former_keys_key(account: bytes) -> bytes:
+    return FORMER_KEYS + account
 
 
 def role_key(role: str) -> bytes:

@@ -27,6 +27,7 @@ FORMAT: Final = "tallystick/record"
 _NAME: Final = re.compile(
     r"(?P<of>account/|tier/)(?P<account>[0-9a-f]{40})|asset/[A-Z][A-Z0-9]{2,11}|role/[a-z-]{1,24}|assets|rules|members"
     r"|limits/[A-Z][A-Z0-9]{2,11}|controls-from|incoming-findings|calendar/[A-Z][A-Z0-9]{2,11}"
+    r"|authority-keys"
 )
 _BANK_NAME: Final = re.compile(
     r"(?P<of>[a-z-]+/)(?P<bank>[0-9]{1,9})(/(?P<rest>[A-Za-z0-9-]{1,64}))?"
@@ -78,7 +79,7 @@ def key_of(name: str) -> bytes:
     `waiting/BANK/DIGEST`, `rules` and `members`, where ID is 40 hex digits. From protocol level 4,
     there are also `limits/CODE`, `bank-limits/BANK/CODE`, `bank-role/BANK/NAME`,
     `customer/BANK/PSEUDONYM` (64 hex digits), `controls-from` and `incoming-findings`. Level 6
-    adds `queue/BANK/CODE` and `calendar/CODE`.
+    adds `queue/BANK/CODE` and `calendar/CODE`, and level 7 `authority-keys`.
     """
     if (key := _bank_key_of(name)) is not None:
         return key

@@ -363,7 +363,8 @@ class RejectReason(ReasonFields):
     NOT_A_BLOCKED_ACCOUNT = outcome(
         209,
         "NOT_A_BLOCKED_ACCOUNT",
-        "A bank can seize money only into one of its own accounts whose debits are stopped.",
+        "A bank can seize money only into one of its own accounts whose debits are stopped, and "
+        "that belongs to no customer.",
     )
     UNDER_ORDER = outcome(
         210,
@@ -485,6 +486,11 @@ class RejectReason(ReasonFields):
         250,
         "NOT_A_SETTLEMENT_ACCOUNT",
         "Only a bank's root account or settlement account can send a payment with an earliest time.",
+    )
+    SEIZURE_OVER_LIMIT = outcome(
+        260,
+        "SEIZURE_OVER_LIMIT",
+        "The seizure exceeds a limit that the network sets for the receiving account.",
     )
     BLOCKED_BY_QUEUE = outcome(
         270, "BLOCKED_BY_QUEUE", "The paying account has an urgent or high payment queued ahead."

@@ -59,6 +59,8 @@ class ControlTables(NamedTuple):
     """Each version of a set of limit rows. `bank` is NULL for the network's sets, and `account` is
     NULL for a tier's.
     """
+    upgrades: Table
+    """The position of each protocol upgrade, and the level that applies after it."""
     bank_roles: Table
     """Each assignment of a bank's role. `holder` is NULL if the role was vacated."""
     attestations: Table
@@ -188,7 +190,13 @@ def control_tables(metadata: MetaData, generation: int) -> ControlTables:
         Column("screening_hit", Boolean),
         Column("monitoring_hold", Boolean),
     )
-    return ControlTables(customers, *versions, bank_roles, attestations)
+    upgrades = Table(
+        f"upgrades_{generation}",
+        metadata,
+        Column("position", Number, primary_key=True, autoincrement=False),
+        Column("level", Integer, nullable=False),
+    )
+    return ControlTables(customers, *versions, upgrades, bank_roles, attestations)
 
 
 def _restrictions(metadata: MetaData, generation: int) -> Table:

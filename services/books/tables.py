@@ -52,7 +52,7 @@ class BigTotal(TypeDecorator[int]):
         return None if value is None else int(value)
 
 
-FORMAT: Final = 5
+FORMAT: Final = 6
 """Schema version of the generation tables.
 
 A release that changes the tables increments it, and rebuilds them when it first starts.

@@ -97,7 +97,9 @@ class ResolveAction(IntEnum):
     RELEASE = 1
     """A reviewer of the payer's bank releases an instruction that is held for review."""
     DENY = 2
-    """A reviewer of the payer's bank ends any pending instruction."""
+    """A reviewer of the payer's bank ends any pending instruction. From level 7, the freeze
+    authority can end an instruction or a held `Payment` that reserves funds under its order.
+    """
     CANCEL = 3
     """The payer ends its instruction. An authorization can be cancelled only after it expires."""
     CAPTURE = 4

@@ -18,6 +18,7 @@ from tallystick.network.proofs.control_records import (
     NETWORK_LIMITS,
     limit_sets_in,
 )
+from tallystick.network.proofs.governance_records import FORMER_KEYS
 from tallystick.network.proofs.hold_records import ATTESTED, WAITING
 from tallystick.network.proofs.pending_records import APPROVAL, APPROVAL_SEEDS, DEAL, DUE, PENDING
 from tallystick.network.proofs.state_map import StateMap
@@ -39,11 +40,12 @@ them for records that do not exist.
 
 _FILTERED: Final = CONTROLS, PENDING
 _COUNTED: Final = CONTROLS, CUSTOMER
-_MANY: Final = WAITING, ATTESTED, PENDING, APPROVAL, APPROVAL_SEEDS, DEAL, DUE, TIER_KEY
+_PER_ITEM: Final = WAITING, ATTESTED, PENDING, APPROVAL, APPROVAL_SEEDS, DEAL, FORMER_KEYS
+_MANY: Final = *_PER_ITEM, DUE, TIER_KEY
 """Key prefixes of records that are not cached, because they can be numerous and each is read only a
 few times.
 """
-_NOT_REPEATED: Final = *_COUNTED, WAITING, ATTESTED, PENDING, APPROVAL, APPROVAL_SEEDS, DEAL
+_NOT_REPEATED: Final = *_COUNTED, *_PER_ITEM
 """Key prefixes of records that belong to one account or payment."""
 _WITH_ROWS: Final = CONTROLS, NETWORK_LIMITS, BANK_LIMITS
 

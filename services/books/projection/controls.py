@@ -9,21 +9,23 @@ from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple
 
 import msgspec
-from sqlalchemy import ColumnElement, Connection, insert, or_, select, update
+from sqlalchemy import ColumnElement, Connection, func, insert, or_, select, update
 
 from tallystick.contracts.aml.control_state import ControlState
 from tallystick.contracts.aml.measures import MEASURES, Source, row_rule
 from tallystick.contracts.aml.measures.definition import Attempt
 from tallystick.contracts.aml.profile import MISSING
 from tallystick.contracts.aml.restriction_changes import (
+    RestrictionChange,
     after_restrict,
     after_screening_hit,
     after_seizure,
-    seizure_grounds,
+    covers_seizure,
 )
 from tallystick.contracts.aml.rule_outcome import REJECT
 from tallystick.contracts.attestations import assessment_in
 from tallystick.contracts.authorization import ROOT_SERIAL
+from tallystick.contracts.protocol_levels import LEVELS
 from tallystick.network.proofs.control_records import Restriction
 from tallystick.network.proofs.governance_records import SCORE_MAX, SETTLEMENT_ACCOUNT
 from tallystick.network.wire.transactions import (
@@ -31,6 +33,7 @@ from tallystick.network.wire.transactions import (
     Attest,
     ChangePolicy,
     LinkCustomer,
+    RaiseLevel,
     Restrict,
     Seize,
     Transaction,
@@ -82,12 +85,22 @@ def attestation_rows(at: int, attest: Attest) -> list[tuple[object, ...]]:
     return [(at, *id_ends([attest.id]), attest.account, attest.valid_until_ms, score, *said[1:])]
 
 
+def binding_orders_position(connection: Connection, tables: Tables) -> int | None:
+    """Return the position after which `Level.binding_orders` applies, if it has been reached."""
+    upgrades = tables.controls.upgrades.c
+    levels = [level.number for level in LEVELS.values() if level.binding_orders]
+    first = select(func.min(upgrades.position)).where(upgrades.level.in_(levels))
+    return connection.scalar(first)
+
+
 def write_controls(connection: Connection, tables: Tables, events: Sequence[ControlEvent]) -> None:
     """Apply the events of one batch. Its accounts and tier changes must already be written."""
     for at, transaction, hits in events:
         writer = _ControlWriter(connection, tables, at, transaction.account)
         if isinstance(transaction, ChangePolicy):
             writer.change_policy(transaction)
+        elif isinstance(transaction, RaiseLevel):
+            insert_rows(connection, tables.controls.upgrades, [(at, transaction.level)])
         elif isinstance(transaction, LinkCustomer):
             writer.link(transaction)
         elif isinstance(transaction, Restrict | Seize):
@@ -138,27 +151,38 @@ class _ControlWriter:
             subject = self._connection.execute(linked).scalar_one()
         state = self._state(bank, subject)
         if isinstance(change, Restrict):
-            after: Restriction | None = after_restrict(state, change, self._at >> INDEX_BITS)
+            height = self._at >> INDEX_BITS
+            updates = after_restrict(state, change, height, per_asset=self._is_per_asset())
         else:
-            grounds = seizure_grounds(state, change)
-            after = None if grounds is None else after_seizure(grounds, change)
-        if after is not None:
-            self._put((bank, subject), state, after, kind_of(change), 0)
+            reduction = after_seizure(state, change) if covers_seizure(state, change) else None
+            updates = [] if reduction is None else [reduction]
+        for step, entry in enumerate(updates):
+            self._put((bank, subject), state, entry, kind_of(change), step)
 
     def block(self, hits: Sequence[ScreeningHit]) -> None:
         bank = self._bank_of(self._sender)
         state = self._state(bank, self._sender)
-        is_pooled = self._is_banks_own(bank)
+        is_pooled, per_asset = self._is_banks_own(bank), self._is_per_asset()
         for step, hit in enumerate(hits):
             if len(hits) > 1 and not self._is_screened(bank, hit):
                 continue
             blocked_minor = sum(r.amount_minor for r in state.restrictions if r.asset == hit.asset)
             free_minor, height = hit.balance_minor - blocked_minor, self._at >> INDEX_BITS
-            after = after_screening_hit(
-                state, hit.asset, hit.attempt, free_minor, height, is_pooled
+            change = after_screening_hit(
+                state,
+                hit.asset,
+                hit.attempt,
+                free_minor,
+                height,
+                is_pooled=is_pooled,
+                per_asset=per_asset,
             )
-            if after is not None:
-                self._put((bank, self._sender), state, after, hit.kind, step)
+            if change is not None:
+                self._put((bank, self._sender), state, change, hit.kind, step)
+
+    def _is_per_asset(self) -> bool:
+        """Return whether a reference can block several assets at this position."""
+        return binding_orders_position(self._connection, self._tables) is not None
 
     def _is_screened(self, bank: int, hit: ScreeningHit) -> bool:
         """Return whether a row for this asset caused the hit. Findings do not name their asset."""
@@ -220,22 +244,22 @@ class _ControlWriter:
         self,
         owner: tuple[int, bytes],
         state: ControlState,
-        after: Restriction,
+        change: RestrictionChange,
         kind: int,
         step: int,
     ) -> None:
-        """Replace the current version of a restriction with `after`."""
-        table, before = (
-            self._controls.restrictions,
-            state.restriction(after.by_authority, after.reference),
-        )
+        """Replace the current version of a restriction with the changed one."""
+        table, (before, after) = self._controls.restrictions, change
         key = {
             "bank": owner[0],
             "subject": owner[1],
             "by_authority": after.by_authority,
             "reference": after.reference,
         }
-        current = update(table).filter_by(**key).where(table.c.ended.is_(None))
+        is_replaced = table.c.flags == 0
+        if before is not None:
+            is_replaced |= table.c.asset == before.asset
+        current = update(table).filter_by(**key).where(table.c.ended.is_(None), is_replaced)
         self._connection.execute(current.values(ended=self._at))
         self._connection.execute(
             insert(table).values(
@@ -251,4 +275,4 @@ class _ControlWriter:
                 actor=self._sender,
             )
         )
-        state.put_restriction(after)
+        state.replace_restriction(before, after)

@@ -25,6 +25,7 @@ from tallystick.network.wire.transactions import (
     Issue,
     LinkCustomer,
     Payment,
+    RaiseLevel,
     Redeem,
     ReplaceKeys,
     Resolve,
@@ -245,7 +246,7 @@ class BlockRows:
         if isinstance(transaction, Change | ChangePolicy):
             for founded in transaction.assets:
                 self.carried.existing[founded.code] = self.carried.codes[founded.code]
-        if isinstance(transaction, ChangePolicy | LinkCustomer | Restrict | Seize):
+        if isinstance(transaction, ChangePolicy | LinkCustomer | Restrict | Seize | RaiseLevel):
             self.sheet.controls.append(ControlEvent(at, transaction))
         if isinstance(transaction, Attest):
             self.sheet.attestations += attestation_rows(at, transaction)

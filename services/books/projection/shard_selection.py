@@ -2,8 +2,9 @@
 
 A shard stores every transaction that involves one of its banks, with all its legs and later
 outcomes. It also stores the settled transactions that all banks depend on: those that open
-accounts, replace keys, change the network's rules or calendars, or change an asset's supply.
-Balances, totals and controls are stored only for its own banks, because it cannot know the others'.
+accounts, replace keys, change the network's rules, calendars or protocol level, or change an
+asset's supply. Balances, totals and controls are stored only for its own banks, because it cannot
+know the others'.
 """
 
 from collections.abc import Mapping, Sequence
@@ -19,6 +20,7 @@ from tallystick.network.wire.transactions import (
     Decide,
     Issue,
     OpenAccount,
+    RaiseLevel,
     Redeem,
     ReplaceKeys,
     Resolve,
@@ -39,7 +41,16 @@ from tallystick.services.books.projection.pending import load_pending
 from tallystick.services.books.projection.row_batch import RowBatch
 from tallystick.services.books.projection.writer_cache import WriterCache
 
-_SHARED: Final = (OpenAccount, ReplaceKeys, Change, SetCalendar, ExtendDay, Issue, Redeem)
+_SHARED: Final = (
+    OpenAccount,
+    ReplaceKeys,
+    Change,
+    SetCalendar,
+    ExtendDay,
+    Issue,
+    Redeem,
+    RaiseLevel,
+)
 _ABOUT_PENDING: Final = (Decide, Resolve, ManageQueue)
 
 
@@ -126,7 +137,7 @@ def _applies(
     event: ControlEvent, accounts: Mapping[bytes, tuple[int, int | None]], banks: frozenset[int]
 ) -> bool:
     change = event.transaction
-    if isinstance(change, ChangePolicy) and not change.for_bank:
+    if isinstance(change, RaiseLevel) or (isinstance(change, ChangePolicy) and not change.for_bank):
         return True
     subject = change.holder if isinstance(change, Restrict | Seize) else change.account
     return accounts[subject][1] in banks

@@ -17,6 +17,7 @@ from tallystick.network.wire.transactions import NO_ACCOUNT, Change, ChangePolic
 from tallystick.network.wire.transactions.codec import decode_canonical
 from tallystick.network.wire.transactions.controls import NOT_ASSESSED, Assessment
 from tallystick.services.books.cursor import first_position_in
+from tallystick.services.books.projection.controls import binding_orders_position
 from tallystick.services.books.queries.periods import height_at
 from tallystick.services.books.read_snapshot import ReadSnapshot
 
@@ -31,6 +32,7 @@ class PastAssessments:
             list
         )
         """Each assignment of a bank's or the network's role, with its position."""
+        self._binding_from = binding_orders_position(look.connection, look.tables)
         if not payments:
             return
         table, wanted = look.tables.controls.attestations, {row.digest_end for row in payments}
@@ -62,9 +64,10 @@ class PastAssessments:
             return said.get(service, NOT_ASSESSED)
 
         own = said_by(holder(ATTESTER, bank))
+        is_binding = self._binding_from is not None and self._binding_from < payment.position
         return (
             combined_assessment(own, holder, said_by, for_network=False),
-            combined_assessment(own, holder, said_by, for_network=True),
+            combined_assessment(own, holder, said_by, for_network=True, binding_orders=is_binding),
         )
 
     def _load_roles(self, look: ReadSnapshot) -> None:

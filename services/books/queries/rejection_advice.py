@@ -266,7 +266,13 @@ _ADVICE: Final[Mapping[RejectReason, Advice]] = MappingProxyType(
         ),
         RejectReason.NOT_A_BLOCKED_ACCOUNT: Advice(
             "The receiving account is not a blocked account",
-            "Choose one of your bank's accounts whose debits are stopped.",
+            "Choose one of your bank's accounts whose debits are stopped, and that is not linked "
+            "to a customer.",
+        ),
+        RejectReason.SEIZURE_OVER_LIMIT: Advice(
+            "The blocked account cannot receive this amount",
+            "Choose a blocked account in a tier whose limits allow the amount. The money stays "
+            "restricted in the meantime.",
         ),
         RejectReason.UNDER_ORDER: Advice(
             "The funds are subject to an order",

@@ -48,7 +48,7 @@ from tallystick.network.wire.transactions import (
     TwoAbove,
 )
 from tests.deciding import money_of
-from tests.vectors.levels import controls, instructions, queues, seeds
+from tests.vectors.levels import authority, controls, instructions, queues, seeds
 from tests.vectors.levels.play import (
     ALDER,
     BIRCH,
@@ -362,7 +362,7 @@ PLAYS = {
     6: (*_LEVEL_3, *controls.SCENES, *instructions.SCENES, *queues.SCENES),
     7: (
         *_LEVEL_3,
-        *controls.SCENES,
+        *authority.SCENES,
         *instructions.SCENES,
         *queues.SCENES,
         *seeds.SCENES,

@@ -1,0 +1,70 @@
+"""Tracks where an account's keys came from, so that new keys do not count as a new person.
+
+Any account can replace its own keys. From level 7, the ledger therefore keeps the keys that the
+account had from its bank, and compares those too when a rule needs two people. It also stores the
+keys that the freeze authority had when the governor assigned the role.
+"""
+
+from collections.abc import Iterable
+from typing import Final
+
+from msgspec import msgpack
+
+from tallystick.contracts.state import Account, WorkingSet, decode_record
+from tallystick.network.proofs.governance_records import (
+    AUTHORITY_KEYS_KEY,
+    KEYS,
+    KeysRecord,
+    former_keys_key,
+)
+from tallystick.network.wire.digest import Tag
+from tallystick.network.wire.transactions import ReplaceKeys
+
+_SIGNING_KEYS: Final = Tag(b"tallystick/signing-keys")
+
+
+def record_key_replacement(working: WorkingSet, replacement: ReplaceKeys, holder: Account) -> None:
+    """Update the former keys of `holder`, whose keys are about to be replaced.
+
+    Only the first replacement by the account itself stores keys, so further ones cannot displace
+    them. A replacement by the bank's root account clears them.
+    """
+    former_keys: tuple[bytes, ...] = ()
+    if replacement.account == replacement.holder:
+        former_keys = _read_keys(working, former_keys_key(replacement.holder)) or holder.keys
+    working.written[former_keys_key(replacement.holder)] = KEYS.encode(KeysRecord(1, former_keys))
+
+
+def with_former_keys(working: WorkingSet, account_id: bytes, keys: Iterable[bytes]) -> set[bytes]:
+    """Return `keys` together with those that the account had before it replaced them itself."""
+    if not working.level.independent_approvals:
+        return set(keys)
+    return {*keys, *_read_keys(working, former_keys_key(account_id))}
+
+
+def keys_digest(account: Account) -> bytes:
+    """Return the digest of an account's current keys and threshold."""
+    return _SIGNING_KEYS.hash(msgpack.encode((account.threshold, account.keys)))
+
+
+def has_replaced_keys(working: WorkingSet, account_id: bytes) -> bool:
+    """Return whether an account's keys have been replaced at level 7 or later."""
+    key = former_keys_key(account_id)
+    return working.level.independent_approvals and working.record(key) is not None
+
+
+def confirm_authority_keys(working: WorkingSet, authority_id: bytes) -> None:
+    """Store the keys of the account that the governor is making the freeze authority, if any."""
+    authority = working.accounts[authority_id]
+    keys = () if authority is None else authority.keys
+    working.written[AUTHORITY_KEYS_KEY] = KEYS.encode(KeysRecord(1, keys))
+
+
+def confirmed_authority_keys(working: WorkingSet) -> tuple[bytes, ...]:
+    """Return the freeze authority's keys at its assignment, or none if that preceded level 7."""
+    return _read_keys(working, AUTHORITY_KEYS_KEY)
+
+
+def _read_keys(working: WorkingSet, key: bytes) -> tuple[bytes, ...]:
+    record = decode_record(KEYS, working.record(key))
+    return () if record is None else record.keys
