@@ -1,5 +1,6 @@
 """Prints the results and errors of the operator commands, as text or as JSON."""
 
+import errno
 import json
 from collections.abc import Mapping
 from typing import NoReturn
@@ -27,12 +28,14 @@ def show(text: str) -> None:
             fail(False, f"standard output: {getattr(printed.lost, 'strerror', printed.lost)}")
 
 
-def error_text(error: Exception) -> str:
+def error_text(error: Exception, folder: object = None) -> str:
     """Format an exception for the user. An `OSError` is shown as "file: reason", without its error
-    number.
+    number. A failed write names no file, so for a full disk `folder` is shown instead.
     """
-    if isinstance(error, OSError) and error.strerror and error.filename:
-        return f"{error.filename}: {error.strerror}"
+    if isinstance(error, OSError) and error.strerror:
+        is_full = error.errno in (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
+        if path := error.filename or (is_full and folder):
+            return f"{path}: {error.strerror}"
     return str(error)
 
 

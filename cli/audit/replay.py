@@ -9,13 +9,13 @@ from dataclasses import asdict, dataclass
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
-from tempfile import TemporaryDirectory
+from tempfile import TemporaryDirectory, gettempdir
 
 import typer
 
 from tallystick.cli.audit.history_sources import opened_history
 from tallystick.cli.ledger.progress_output import SHOWN_MAX, ProgressDisplay
-from tallystick.cli.output import fail, print_result
+from tallystick.cli.output import error_text, fail, print_result
 from tallystick.common.install_hint import pip_install
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.genesis import GENESIS, Genesis
@@ -60,9 +60,9 @@ def replay_history(
             if not options.as_json:
                 replay.on_event = _print_event
             report = asyncio.run(replay.run())
-    except OperationalError as error:
+    except (OperationalError, OSError) as error:
         display.finish()
-        fail(options.as_json, str(error))
+        fail(options.as_json, error_text(error, options.write_snapshots or gettempdir()))
     seconds = display.finish()
     print_result(options.as_json, _document(report, seconds), *_lines(report, seconds))
     raise typer.Exit(report.exit_code)
@@ -76,6 +76,8 @@ def _workers(genesis: Genesis, ray: str | None) -> Iterator[tuple[Callable[[], T
         with TemporaryDirectory(prefix="tallystick-replay-") as folder:
             yield partial(LocalProcess, encoded, verify_vote, folder), len(os.sched_getaffinity(0))
         return
+    # Ray reads this on import. By default, it tries a server that is not Ray's 20 times.
+    os.environ.setdefault("RAY_NUM_REDIS_GET_RETRIES", "2")
     try:
         from tallystick.node.maintenance.replay import ray_workers
     except ModuleNotFoundError as error:

@@ -1,9 +1,11 @@
 """Tests `tallystick audit replay` as a command, with real workers and a real observer."""
 
 import json
+import socket
 import subprocess
 from concurrent.futures import Future
 from pathlib import Path
+from threading import Thread
 from unittest.mock import Mock
 
 import pytest
@@ -11,6 +13,7 @@ import pytest
 from localnet.certified_month import Month, generate_month
 from localnet.network import OBSERVER, LocalNetwork, tallystick, wait_until
 from localnet.ray_cluster import ray_cluster, replay_killing_a_worker
+from tallystick.network.wire.errors import OperationalError
 
 pytestmark = pytest.mark.slow
 
@@ -48,6 +51,26 @@ def test_ray_replaces_a_killed_worker(month: Month) -> None:
         code, output = replay_killing_a_worker(["--config", str(month.config)], cluster)
     assert code == 0, output
     assert "segments: 4, workers: 2, workers lost: 1" in output
+
+
+@pytest.mark.parametrize("reply", [b"-ERR unknown command\r\n", b"HTTP/1.1 400 \r\n\r\n", b""])
+def test_ray_address_of_another_service_is_refused(
+    reply: bytes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ray = pytest.importorskip("ray", reason="only ./scripts/setup --all installs Ray")
+    from tallystick.node.maintenance.replay.ray_workers import connected
+
+    def respond() -> None:
+        with server.accept()[0] as client:
+            client.recv(1_024)
+            client.sendall(reply)
+
+    monkeypatch.setattr(ray, "init", lambda *_, **__: pytest.fail("Ray would retry for minutes"))
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        Thread(target=respond, daemon=True).start()
+        address = f"127.0.0.1:{server.getsockname()[1]}"
+        with pytest.raises(OperationalError, match="is not a Ray head"), connected(address):
+            pass
 
 
 @pytest.mark.parametrize("outcome", ["rows", OSError("lost")])

@@ -6,13 +6,17 @@ import socket
 from collections.abc import Iterator
 from concurrent.futures import Future
 from contextlib import contextmanager
-from typing import Any
+from typing import Any, Final
 
 import ray
 
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.keys import verify_vote
 from tallystick.node.maintenance.replay.segment import SegmentExecutor
+
+_HTTP2_PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
+"""RFC 9113, section 3.4."""
+_EMPTY_SETTINGS_FRAME: Final = bytes.fromhex("000000 04 00 00000000")
 
 
 @contextmanager
@@ -27,9 +31,16 @@ def connected(address: str) -> Iterator[int]:
         raise OperationalError(f"--ray must be the HOST:PORT of the Ray head; got {address!r}")
     try:
         # Ray itself would retry for several minutes.
-        socket.create_connection((host.strip("[]"), int(port)), timeout=10).close()
+        with socket.create_connection((host.strip("[]"), int(port)), timeout=10) as connection:
+            uses_tls = os.environ.get("RAY_USE_TLS", "").lower() in ("1", "true")
+            may_be_ray = uses_tls or _speaks_http2(connection)
     except (OSError, UnicodeError) as error:
         raise OperationalError(f"cannot reach the Ray cluster at {address}: {error}") from None
+    if not may_be_ray:
+        raise OperationalError(
+            f"the service at {address} is not a Ray head. Pass the port of `ray start --head`, and "
+            "set RAY_USE_TLS if the cluster does. Redis has the same default port, 6379"
+        )
     os.environ.setdefault("RAY_USAGE_STATS_ENABLED", "0")
     try:
         ray.init(address.strip(), logging_level=logging.ERROR, log_to_driver=False)
@@ -42,6 +53,17 @@ def connected(address: str) -> Iterator[int]:
         yield int(ray.cluster_resources().get("CPU", 0))
     finally:
         ray.shutdown()
+
+
+def _speaks_http2(connection: socket.socket) -> bool:
+    """Return whether the server opens with a SETTINGS frame, as a gRPC server such as Ray does."""
+    try:
+        connection.sendall(_HTTP2_PREFACE + _EMPTY_SETTINGS_FRAME)
+        with connection.makefile("rb") as stream:
+            header = stream.read(len(_EMPTY_SETTINGS_FRAME))
+    except OSError:
+        return False
+    return header[3:] == _EMPTY_SETTINGS_FRAME[3:]  # the first three bytes are the length
 
 
 class RayActor:
