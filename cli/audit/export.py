@@ -6,6 +6,7 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from datetime import date, timedelta
 from pathlib import Path
+from tempfile import gettempdir
 
 import typer
 
@@ -59,7 +60,7 @@ def export_days(sources: Sources, folder: Path, through: date | None, as_json: b
                 problem = _problem(error)
     except (OperationalError, OSError) as error:
         display.finish()
-        message = error_text(error)
+        message = error_text(error, folder)
         if isinstance(error.__context__, FolderInUse):
             message = "the node is running: pass --token to read its blocks through its API"
         fail(as_json, message)
@@ -96,7 +97,7 @@ def verify_export(folder: Path, genesis: Path, through: date | None, as_json: bo
         problem = _problem(error)
     except (OperationalError, OSError) as error:
         display.finish()
-        fail(as_json, error_text(error))
+        fail(as_json, error_text(error, gettempdir()))
     seconds, days = display.finish(), verifier.verified
     rows = sum(table.rows for each in days for table in each.tables.values())
     document: dict[str, object] = {

@@ -1,6 +1,7 @@
 """Implements `tallystick audit query`, which runs SQL on an export with DuckDB."""
 
 import glob
+import math
 from collections.abc import Iterator, Sequence
 from decimal import Decimal
 from pathlib import Path
@@ -16,7 +17,7 @@ ROWS_MAX: Final = 100_000
 
 
 def connect(folder: Path) -> duckdb.DuckDBPyConnection:
-    """Return an in-memory database with one view per table of the export.
+    """Return an in-memory database in UTC, with one view per table of the export.
 
     The views are defined by this release, and not read from the folder, which may be untrusted.
     """
@@ -41,7 +42,10 @@ def run_query(folder: Path, sql: str, as_json: bool) -> None:
                 fail(as_json, "the query is empty")
             result = connection.execute(sql)
             names = [each[0] for each in result.description or ()]
-            rows = [[_plain(each) for each in row] for row in result.fetchmany(ROWS_MAX + 1)]
+            rows = [
+                [_to_json_value(value, as_json) for value in row]
+                for row in result.fetchmany(ROWS_MAX + 1)
+            ]
     except duckdb.Error as error:
         fail(as_json, str(error))
     if len(rows) > ROWS_MAX:
@@ -55,8 +59,12 @@ def run_query(folder: Path, sql: str, as_json: bool) -> None:
     )
 
 
-def _plain(value: object) -> object:
-    """Return a JSON value. Decimals become text, so that no digit is lost."""
+def _to_json_value(value: object, is_strict: bool) -> object:
+    """Return a JSON value. Decimals become text, so that no digit is lost. With `is_strict`, NaN
+    and infinities become null, because JSON cannot express them.
+    """
+    if is_strict and isinstance(value, float) and not math.isfinite(value):
+        return None
     if value is None or isinstance(value, int | float | str):
         return value
     if isinstance(value, bytes):

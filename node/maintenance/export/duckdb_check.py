@@ -16,7 +16,7 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 
 from tallystick.node.maintenance.export.parquet_files import BATCH_ROWS, WITH_STATISTICS
-from tallystick.node.maintenance.export.tables import Table
+from tallystick.node.maintenance.export.tables import FORMAT_1, Table
 
 _PARSERS: Final[dict[str, Any]] = {
     "bigint": int,
@@ -34,11 +34,12 @@ def open_duckdb() -> duckdb.DuckDBPyConnection:
     """Return a connection for `duckdb_difference` that uses one thread and caches no file."""
     connection = duckdb.connect(config={"autoinstall_known_extensions": False, "threads": 1})
     connection.execute("SET enable_external_file_cache = false; SET enable_progress_bar = false")
+    connection.execute("SET TimeZone = 'UTC'")
     return connection
 
 
 def duckdb_difference(
-    connection: duckdb.DuckDBPyConnection, path: Path, table: Table
+    connection: duckdb.DuckDBPyConnection, path: Path, table: Table, version: str
 ) -> str | None:
     """Return how DuckDB's reading of a file differs from PyArrow's, or None if it does not.
 
@@ -57,7 +58,7 @@ def duckdb_difference(
                 elif any(each is not None for each in claims):
                     return f"has statistics for {column.name}, which an export does not write"
             rows = connection.read_parquet(pattern, hive_partitioning=False)
-            columns = [(each.name, each.type.upper()) for each in table.columns]
+            columns = [(name, _duckdb_type(type_, version)) for name, type_, _ in table.columns]
             if list(zip(rows.columns, map(str, rows.types), strict=True)) != columns:
                 return "has other columns in DuckDB"
             ours = file.iter_batches(BATCH_ROWS, use_threads=False)
@@ -66,6 +67,11 @@ def duckdb_difference(
     except (duckdb.Error, pa.ArrowException, IndexError, ValueError) as error:
         return f"is not readable in DuckDB: {error}"
     return None
+
+
+def _duckdb_type(column_type: str, version: str) -> str:
+    has_zone = column_type == "timestamp" and version != FORMAT_1
+    return "TIMESTAMP WITH TIME ZONE" if has_zone else column_type.upper()
 
 
 def _agree(claims: list[Any], verified: Any, parse: Any) -> bool:

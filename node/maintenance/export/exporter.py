@@ -27,12 +27,20 @@ from tallystick.node.maintenance.export.manifest import (
     Manifest,
     days_in,
     folder_name,
+    has_views,
     manifest_of,
     read_manifest,
 )
 from tallystick.node.maintenance.export.mismatch import Kind, Mismatch
 from tallystick.node.maintenance.export.parquet_files import TableWriter, check_files_are_whole
-from tallystick.node.maintenance.export.tables import TABLES, VIEWS_FILE, day_of, views_sql
+from tallystick.node.maintenance.export.tables import (
+    FORMAT,
+    TABLES,
+    VIEWS_FILE,
+    day_of,
+    format_1_views_sql,
+    views_sql,
+)
 from tallystick.node.maintenance.export.working_ledger import WorkingLedger, temporary_store
 from tallystick.node.maintenance.replay import problems
 from tallystick.node.maintenance.replay.certified_blocks import CertifiedChain
@@ -93,8 +101,9 @@ class Exporter:
             }
             for day in self.existing:
                 check_files_are_whole(self.folder, day)
-            if not (self.folder / VIEWS_FILE).exists():
-                replace_file(self.folder / VIEWS_FILE, views_sql().encode(), mode=0o666)
+            views = self.folder / VIEWS_FILE
+            if not views.exists() or has_views(self.folder, format_1_views_sql()):
+                replace_file(views, views_sql().encode(), mode=0o666)
             done = self._unbroken()
             if not done or done[-1].decoded_closing().day <= self.through:
                 self._export(self._resume(done, stack))
@@ -227,8 +236,8 @@ class Exporter:
             writers[table.name].add(rows)
         for writer in writers.values():
             writer.finish()
-        counts = [writer.rows for writer in writers.values()]
-        manifest = manifest_of(draft, working.ledger, first, counts, proof)
+        digests = [writer.digest for writer in writers.values()]
+        manifest = manifest_of(draft, working.ledger, first, digests, proof, FORMAT)
         write_synced(draft / MANIFEST_FILE, manifest.to_json(), mode=0o666)
         sync_folder(draft)
         draft.rename(self.folder / folder_name(manifest.day))

@@ -3,7 +3,7 @@
 import os
 from collections.abc import Sequence
 from datetime import date
-from hashlib import file_digest
+from hashlib import file_digest, sha256
 from pathlib import Path
 from typing import Annotated, Final
 
@@ -17,7 +17,15 @@ from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.genesis import Genesis, genesis_hash
 from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.maintenance.export.mismatch import Kind, Mismatch
-from tallystick.node.maintenance.export.tables import FORMAT, TABLES, day_of
+from tallystick.node.maintenance.export.tables import (
+    FORMAT,
+    FORMAT_1,
+    TABLES,
+    VIEWS_FILE,
+    Row,
+    Table,
+    day_of,
+)
 from tallystick.node.maintenance.verify.validator_sets import Epochs
 
 MANIFEST_FILE: Final = "manifest.json"
@@ -57,11 +65,26 @@ class Closing(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
 CLOSING: Final = Codec(Closing, bytes_max=MANIFEST_BYTES_MAX // 2)
 
 
-class FileSummary(Struct, frozen=True, forbid_unknown_fields=True):
-    """The size and the checksum of one table's file."""
+class RowDigest:
+    """Counts and hashes a table's rows, independently of their source and of the Parquet writer."""
+
+    def __init__(self, table: Table) -> None:
+        self._length, self.hash, self.count = table.certified_length, sha256(), 0
+
+    def add(self, rows: Sequence[Row]) -> None:
+        for row in rows:
+            self.hash.update(msgspec.msgpack.encode(row[: self._length]))
+        self.count += len(rows)
+
+
+class FileSummary(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
+    """The size and the checksums of one table's file."""
 
     rows: int
     sha256: str
+    """The hash of the file, which can differ between two exports of the same day."""
+    rows_sha256: str | None = None
+    """The `RowDigest`, which cannot. None in format 1."""
 
 
 class Manifest(Struct, frozen=True, forbid_unknown_fields=True):
@@ -102,19 +125,39 @@ def folder_name(day: date) -> str:
 
 
 def manifest_of(
-    folder: Path, ledger: Ledger, first: int, rows: Sequence[int], closing: Closing
+    folder: Path,
+    ledger: Ledger,
+    first: int,
+    digests: Sequence[RowDigest],
+    closing: Closing,
+    version: str,
 ) -> Manifest:
     """Return the manifest of the day that has just ended on `ledger`, given its files in `folder`
-    and the number of rows of each table.
+    and the digest of each table's rows.
     """
     files = {}
-    for table, count in zip(TABLES, rows, strict=True):
+    for table, digest in zip(TABLES, digests, strict=True):
         with (folder / table.file_name).open("rb") as file:
-            files[table.name] = FileSummary(count, file_digest(file, "sha256").hexdigest())
+            checksum = file_digest(file, "sha256").hexdigest()
+        rows_checksum = None if version == FORMAT_1 else digest.hash.hexdigest()
+        files[table.name] = FileSummary(digest.count, checksum, rows_checksum)
     return Manifest(
-        FORMAT, genesis_hash(ledger.genesis).hex(), day_of(ledger.time_ms), first, ledger.height,
-        ledger.link.hex(), ledger.state.root.hex(), files, CLOSING.encode(closing).hex(),
-    )  # fmt: skip
+        format=version,
+        genesis_hash=genesis_hash(ledger.genesis).hex(),
+        day=day_of(ledger.time_ms),
+        first_height=first,
+        last_height=ledger.height,
+        block_hash=ledger.link.hex(),
+        state_root=ledger.state.root.hex(),
+        tables=files,
+        closing=CLOSING.encode(closing).hex(),
+    )
+
+
+def has_views(export: Path, sql: str) -> bool:
+    """Return whether the export's `views.sql` has exactly this text. The file must exist."""
+    path, expected = export / VIEWS_FILE, sql.encode()
+    return path.stat().st_size == len(expected) and path.read_bytes() == expected
 
 
 def days_in(export: Path) -> list[date]:
@@ -157,9 +200,11 @@ def read_manifest(export: Path, day: date, genesis: Genesis) -> Manifest:
     try:
         with (export / name).open("rb") as file:
             data = file.read(MANIFEST_BYTES_MAX)
-        if (found := msgspec.json.decode(data, type=_Versioned).format) != FORMAT:
+        version = msgspec.json.decode(data, type=_Versioned).format
+        if version not in (FORMAT_1, FORMAT):
             raise OperationalError(
-                f"{name} has the format {found!r}, but this release reads {FORMAT!r}"
+                f"{name} has the format {version!r}, but this release reads only {FORMAT_1!r} and "
+                f"{FORMAT!r}. Upgrade Tallystick"
             )
         manifest = msgspec.json.decode(data, type=Manifest)
     except (FileNotFoundError, NotADirectoryError):

@@ -13,9 +13,17 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 
 from tallystick.common.atomic_files import sync_file
-from tallystick.node.maintenance.export.manifest import folder_name
+from tallystick.node.maintenance.export.manifest import RowDigest, folder_name
 from tallystick.node.maintenance.export.mismatch import Kind, Mismatch
-from tallystick.node.maintenance.export.tables import EPOCH, FORMAT, TABLES, Column, Row, Table
+from tallystick.node.maintenance.export.tables import (
+    EPOCH,
+    FORMAT,
+    FORMAT_1,
+    TABLES,
+    Column,
+    Row,
+    Table,
+)
 
 BATCH_ROWS: Final = 2_048
 """Rows that are converted between Python and Arrow at a time."""
@@ -29,7 +37,7 @@ _TYPES: Final = {
     "bigint": pa.int64(),
     "varchar": pa.string(),
     "boolean": pa.bool_(),
-    "timestamp": pa.timestamp("ms"),
+    "timestamp": pa.timestamp("ms", "UTC"),
     "date": pa.date32(),
     "blob": pa.binary(),
 }
@@ -38,16 +46,18 @@ WITH_STATISTICS: Final = ("height", "block_time", "business_date")
 _UNIQUE: Final = ("digest", "id", "raw", "block_hash", "header", "result", "certificate")
 
 
-def _schema(table: Table) -> Any:
-    fields = [pa.field(each.name, _TYPES[each.type], each.nullable) for each in table.columns]
-    return pa.schema(fields, metadata={"format": FORMAT})
+def _schema(table: Table, version: str) -> Any:
+    types = _TYPES | ({"timestamp": pa.timestamp("ms")} if version == FORMAT_1 else {})
+    fields = [pa.field(name, types[type_], nullable) for name, type_, nullable in table.columns]
+    return pa.schema(fields, metadata={"format": version})
 
 
 class TableWriter:
     """Writes one table of one day. Methods raise `OSError` if the file cannot be written."""
 
     def __init__(self, folder: Path, table: Table) -> None:
-        self._path, self._schema, self.rows = folder / table.file_name, _schema(table), 0
+        self._path, self._schema = folder / table.file_name, _schema(table, FORMAT)
+        self.digest = RowDigest(table)
         self._file = self._path.open("wb")
         self._writer = pq.ParquetWriter(
             self._file,
@@ -62,7 +72,7 @@ class TableWriter:
 
     def add(self, rows: Sequence[Row]) -> None:
         self._pending += rows
-        self.rows += len(rows)
+        self.digest.add(rows)
         if len(self._pending) >= BATCH_ROWS:
             self._convert()
             if sum(each.nbytes for each in self._batches) >= ROW_GROUP_BYTES:
@@ -112,22 +122,23 @@ def check_files_are_whole(export: Path, day: date) -> None:
 class TableReader:
     """Reads one table of one day in order. Methods raise `Mismatch` at the first difference."""
 
-    def __init__(self, export: Path, day: date, table: Table) -> None:
+    def __init__(self, export: Path, day: date, table: Table, version: str) -> None:
         self._name, self._day, self._table = f"{folder_name(day)}/{table.file_name}", day, table
-        self._batches = self._read(export / self._name)
+        self._batches = self._read(export / self._name, version)
         self._ahead: deque[Row] = deque()
         self.rows = 0
         """The number of rows that have been confirmed."""
+        self.digest = RowDigest(table)
 
     def close(self) -> None:
         self._batches.close()
 
-    def _read(self, path: Path) -> Generator[list[Row], None, None]:
+    def _read(self, path: Path, version: str) -> Generator[list[Row], None, None]:
         try:
             with path.open("rb") as stream:
                 file = pq.ParquetFile(stream, buffer_size=1 << 20, pre_buffer=False)
-                if not file.schema_arrow.equals(_schema(self._table)):
-                    raise self._bad_file(f"does not have the columns of {FORMAT}")
+                if not file.schema_arrow.equals(_schema(self._table, version)):
+                    raise self._bad_file(f"does not have the columns of {version}")
                 total = 0
                 for group in range(file.num_row_groups):
                     for rows in self._read_group(file, group):
@@ -179,6 +190,7 @@ class TableReader:
                 self.rows += 1
             else:
                 raise self._difference(expected)
+        self.digest.add(rows)
 
     def finish(self) -> None:
         """Check that no rows are left."""

@@ -7,7 +7,11 @@ rows requires a new `FORMAT`. `docs/reference/audit-tables.md` describes the col
 from datetime import date, timedelta
 from typing import Any, Final, Literal, NamedTuple, TypeAlias, cast
 
-FORMAT: Final = "tallystick-export/1"
+FORMAT: Final = "tallystick-export/2"
+FORMAT_1: Final = "tallystick-export/1"
+"""Still read and verified. It has the same rows, but its timestamps have no time zone and its
+manifests have no `rows_sha256`.
+"""
 DAY_MS: Final = 86_400_000
 EPOCH: Final = date(1970, 1, 1)
 
@@ -34,6 +38,13 @@ class Table(NamedTuple):
     @property
     def file_name(self) -> str:
         return f"{self.name}.parquet"
+
+    @property
+    def certified_length(self) -> int:
+        """The number of leading columns that are the same in every export. Only a block's
+        certificate is not, because each node stores the quorum of votes that it received.
+        """
+        return len(self.columns) - (self.columns[-1].name == "certificate")
 
 
 def _table(name: str, key_length: int, definition: str) -> Table:
@@ -131,11 +142,29 @@ def views_sql(prefix: str = "") -> str:
 
     `prefix` is the glob pattern of the export's folder with a trailing slash. Without it, the
     paths are relative to the working directory.
+
+    Timestamps are of type TIMESTAMP, in UTC, in both formats. The session's time zone is set too,
+    because DuckDB applies it when it combines files of both formats.
     """
+    views = (_view_sql(table, prefix, _select_list(table)) for table in TABLES)
+    return "SET TimeZone = 'UTC';\n" + "".join(views)
+
+
+def format_1_views_sql() -> str:
+    """Return the contents of `views.sql` in an export that has only had days of `FORMAT_1`."""
+    return "".join(_view_sql(table, "", "*") for table in TABLES)
+
+
+def _select_list(table: Table) -> str:
+    names = [column.name for column in table.columns if column.type == "timestamp"]
+    conversions = ", ".join(f"epoch_ms(epoch_ms({name})) AS {name}" for name in names)
+    return f"* REPLACE ({conversions})" if names else "*"
+
+
+def _view_sql(table: Table, prefix: str, select_list: str) -> str:
     quoted = prefix.replace("'", "''")
-    return "".join(
-        f"CREATE OR REPLACE VIEW {table.name} AS SELECT * FROM read_parquet("  # noqa: S608 - the path is quoted
+    return (
+        f"CREATE OR REPLACE VIEW {table.name} AS SELECT {select_list} FROM read_parquet("  # noqa: S608 - the path is quoted
         f"'{quoted}day=*/{table.file_name}', hive_partitioning = true, "
         "hive_types = {'day': DATE});\n"
-        for table in TABLES
     )

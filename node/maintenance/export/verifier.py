@@ -36,6 +36,7 @@ from tallystick.node.maintenance.export.manifest import (
     check_no_stray_tables,
     days_in,
     folder_name,
+    has_views,
     manifest_of,
     read_manifest,
 )
@@ -49,6 +50,7 @@ from tallystick.node.maintenance.export.tables import (
     TRANSACTIONS,
     VIEWS_FILE,
     Row,
+    format_1_views_sql,
     views_sql,
 )
 from tallystick.node.maintenance.export.working_ledger import WorkingLedger, temporary_store
@@ -97,9 +99,8 @@ class Verifier:
                 self.on_day(manifest)
         if self.through is not None and manifests[-1].decoded_closing().day <= self.through:
             raise self._missing(self.through)
-        views, expected = self.folder / VIEWS_FILE, views_sql().encode()
-        if views.exists() and (
-            views.stat().st_size != len(expected) or views.read_bytes() != expected
+        if (self.folder / VIEWS_FILE).exists() and not any(
+            has_views(self.folder, sql) for sql in (views_sql(), format_1_views_sql())
         ):
             raise Mismatch(Kind.BAD_FILE, f"{VIEWS_FILE} was changed")
 
@@ -126,7 +127,9 @@ class _Day:
             if name.endswith(".parquet"):
                 raise self._bad(f"contains {name!r}, which does not belong to the export")
         self._readers = {
-            table.name: stack.enter_context(closing(TableReader(export, self._day, table)))
+            table.name: stack.enter_context(
+                closing(TableReader(export, self._day, table, manifest.format))
+            )
             for table in TABLES
         }
         self._blocks = self._readers[BLOCKS.name]
@@ -217,13 +220,14 @@ class _Day:
             self._readers[table.name].expect(expected)
         for reader in self._readers.values():
             reader.finish()
-        counts = [reader.rows for reader in self._readers.values()]
-        true = manifest_of(self._folder, ledger, self._first, counts, proof)
+        digests = [reader.digest for reader in self._readers.values()]
+        true = manifest_of(self._folder, ledger, self._first, digests, proof, manifest.format)
         for name in Manifest.__struct_fields__:
             if getattr(manifest, name) != getattr(true, name):
                 raise self._bad(f"has correct rows, but `{name}` in its manifest does not match")
         for table in TABLES:
-            if what := duckdb_difference(duckdb, self._folder / table.file_name, table):
+            path = self._folder / table.file_name
+            if what := duckdb_difference(duckdb, path, table, manifest.format):
                 message = f"{folder_name(self._day)}/{table.file_name} {what}"
                 raise Mismatch(Kind.BAD_FILE, message, self._day, table.name)
 

@@ -15,6 +15,7 @@ from tallystick.cli.audit.commands import audit_app
 from tallystick.common.install_hint import pip_install
 from tallystick.network.wire.genesis import genesis_to_json
 from tallystick.node.core.ledger import schema
+from tallystick.node.maintenance.export import parquet_files
 from tallystick.node.maintenance.prune.archive import Archive
 from tests.unit.node.maintenance.export.histories import FIRST, THIRD, Story, certified, forge
 from tests.vectors.levels.play import genesis
@@ -72,6 +73,17 @@ def test_a_command_succeeds_or_gives_the_reason(
     monkeypatch.setattr(query, "ROWS_MAX", 3)
     found, output = audit(folder, words)
     assert (found, message in output) == (code, True), output
+
+
+def test_json_has_null_for_numbers_that_it_cannot_express(folder: Path) -> None:
+    _, output = audit(folder, "query out 'SELECT 0 / 0, 1 / 0, 1 / 2' --json")
+    assert json.loads(output)["rows"] == [[None, None, 0.5]]
+
+
+def test_full_disk_error_names_the_export(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(parquet_files, "sync_file", lambda _: Path("/dev/full").write_text("x"))
+    code, output = audit(folder, f"{EXPORT} archive --to full")
+    assert (code, output.strip()) == (1, "error: full: No space left on device")
 
 
 def test_a_folder_name_cannot_replace_a_column(folder: Path) -> None:

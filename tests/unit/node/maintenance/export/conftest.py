@@ -8,7 +8,13 @@ import pytest
 from tallystick.node.core.ledger.block_record import BlockRecord
 from tallystick.node.maintenance.export import working_ledger
 from tallystick.node.storage.memory_store import MemoryStore
-from tests.unit.node.maintenance.export.histories import Source, Story, certified, export
+from tests.unit.node.maintenance.export.histories import (
+    FORMAT_1_EXPORT,
+    Source,
+    Story,
+    certified,
+    export,
+)
 
 
 @pytest.fixture(scope="session")
@@ -34,3 +40,11 @@ def folder(original: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> P
     """Return a copy of the export. Temporary ledgers are kept in memory, which is faster."""
     monkeypatch.setattr(working_ledger, "scratch_in", lambda *_: MemoryStore())
     return shutil.copytree(original, tmp_path / "export")
+
+
+@pytest.fixture(scope="session")
+def mixed(records: list[BlockRecord], tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """Return the story's export, whose first day a release wrote in format 1."""
+    folder = shutil.copytree(FORMAT_1_EXPORT, tmp_path_factory.mktemp("mixed") / "export")
+    export(folder, Source(records))
+    return folder

@@ -32,6 +32,8 @@ from tests.vectors.levels.queues import FOR_CUSTOMER, UNFUNDED, Queueing
 from tests.vectors.levels.scenario import Scenario
 
 FIRST, SECOND, THIRD, FOURTH = (date(2024, 10, day) for day in (4, 5, 6, 7))
+FORMAT_1_EXPORT = Path(__file__).with_name("format_1")
+"""The first day of `Story`, as the last release with format 1 exported it. Never regenerate it."""
 
 
 def upgrade(play: Play, *levels: int) -> None:
@@ -181,7 +183,7 @@ def forge(folder: Path, day: date, table: str, edit: Callable[[list[dict]], obje
     edit(rows)
     pq.write_table(pa.Table.from_pylist(rows, original.schema), path)
     summary = {"rows": len(rows), "sha256": sha256(path.read_bytes()).hexdigest()}
-    forge_manifest(folder, day, lambda manifest: manifest["tables"].update({table: summary}))
+    forge_manifest(folder, day, lambda manifest: manifest["tables"][table].update(summary))
 
 
 def forge_manifest(folder: Path, day: date, edit: Callable[[dict], object]) -> None:

@@ -9,8 +9,21 @@ import duckdb
 import pytest
 
 from tallystick.cli.audit.query import connect
+from tallystick.network.wire.transactions.controls import RestrictionFlag
 from tallystick.node.maintenance.export.tables import TABLES
-from tests.unit.node.maintenance.export.histories import FIRST, FOURTH, SECOND, THIRD, Story
+from tests.unit.node.maintenance.export.histories import (
+    FIRST,
+    FOURTH,
+    SECOND,
+    THIRD,
+    Source,
+    Story,
+    certified,
+    export,
+    upgrade,
+)
+from tests.vectors.levels.play import HOUR_MS, Play
+from tests.vectors.levels.queues import TIMED, Queueing
 
 DOCS = Path(__file__).parents[5] / "docs"
 QUERIES = re.findall(r"```sql\n(.*?)```", (DOCS / "guides/audit-export.md").read_text(), re.DOTALL)
@@ -34,29 +47,30 @@ ANSWERS = {
     3: [("EUR", A, B, 57_810), ("EUR", B, A, 59_150), ("JPY", B, A, 300)],
     4: [
         *((FIRST, "EUR", A, 0, 100), (FIRST, "EUR", B, 100, 0)),
-        # Alder pays 6,000 and 1,000, then 50,000 net of 45,000, and then receives 14,000.
-        *((SECOND, "EUR", A, 12_000, 2_000), (SECOND, "EUR", B, 2_000, 12_000)),
-        *((THIRD, "EUR", A, 810, 0), (THIRD, "EUR", B, 0, 810)),
+        # Alder pays 1,000, then 50,000 net of 45,000, and then receives 14,000. Before that, Birch
+        # receives 6,000 from a customer of Alder.
+        *((SECOND, "EUR", A, 6_000, 8_000), (SECOND, "EUR", B, 2_000, 12_000)),
+        # Of Alder's payments, 600 go to a customer of Birch and 20 to its own customer.
+        *((THIRD, "EUR", A, 830, 0), (THIRD, "EUR", B, 0, 210)),
         *((THIRD, "JPY", A, 0, 300), (THIRD, "JPY", B, 300, 0)),
         *((FOURTH, "EUR", A, 0, 50), (FOURTH, "EUR", B, 50, 0)),
     ],
     5: [
         (FIRST, "EUR", A, 0, 0, 100, 0, 0),
         (FIRST, "EUR", B, 0, 100, 0, 0, 0),
-        (FIRST, "JPY", B, 0, 0, 0, 0, 0),
-        (SECOND, "EUR", A, 20_100 - 6_000, 57_000, 59_000, 50_000, 50_000),
+        (SECOND, "EUR", A, 10_100, 51_000, 59_000, 0, 50_000),
         (SECOND, "EUR", B, 10_900, 59_000, 57_000, 0, 0),
-        (THIRD, "EUR", A, 22_100, 810, 0, 0, 0),
-        (THIRD, "EUR", B, 8_900, 0, 810, 0, 0),
+        (SECOND, "JPY", B, 10_000, 0, 0, 0, 0),
+        (THIRD, "EUR", A, 18_100, 830, 0, 200, 0),
+        (THIRD, "EUR", B, 8_900, 0, 210, 0, 0),
         (THIRD, "JPY", A, 0, 0, 300, 0, 0),
-        (THIRD, "JPY", B, 10_000, 300, 0, 0, 0),
-        (FOURTH, "EUR", A, 22_100 - 810 - 70, 0, 50, 0, 0),
-        (FOURTH, "EUR", B, 9_710, 50, 0, 0, 0),
+        (THIRD, "JPY", B, 10_000, 300, 0, 300, 0),
+        (FOURTH, "EUR", A, 18_100 - 830 - 70, 0, 50, 0, 0),
+        (FOURTH, "EUR", B, 9_110, 50, 0, 0, 0),
     ],
     6: [
         (FIRST, "EUR", B, hour(FIRST, 1), 100),
-        (SECOND, "EUR", A, hour(SECOND, 1), round(100 * 6 / 57, 1)),
-        (SECOND, "EUR", A, hour(SECOND, 10), round(100 * 7 / 57, 1)),
+        (SECOND, "EUR", A, hour(SECOND, 10), round(100 * 1 / 51, 1)),
         (SECOND, "EUR", A, hour(SECOND, 11), 100),
         (SECOND, "EUR", B, hour(SECOND, 11), round(100 * 45 / 59, 1)),
         (SECOND, "EUR", B, hour(SECOND, 16), 100),
@@ -89,13 +103,67 @@ ANSWERS = {
 @pytest.mark.parametrize("number", range(1, 11))
 def test_the_guide_answers_question(number: int, original: Path, story: Story) -> None:
     restricted = [
-        (story.savings.hex(), A, "09" * 32, True, "EUR", 10_000 - 6_000 + 20),
-        (story.blocked.hex(), A, "09" * 32, True, None, None),
+        (story.savings.hex(), A, "09" * 32, True, "EUR", 10_000 - 6_000 + 20, 0, 0),
+        (story.blocked.hex(), A, "09" * 32, True, None, None, None, 0),
     ]
     assert len(QUERIES) == 10
     with connect(original) as database:
         found = database.execute(QUERIES[number - 1]).fetchall()
     assert found == (ANSWERS | {10: sorted(restricted)})[number]
+
+
+@pytest.fixture(scope="module")
+def deadlines(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """Return an export with deadlines, a marker, blocked amounts, and a third day without use."""
+    play = Play(1)
+    upgrade(play, 2, 3, 4, 5, 6)
+    scene = Queueing(play)
+    alice, bob, now_ms = scene.alice, scene.bob, scene.now_ms
+    later = {"earliest_ms": now_ms + 30 * HOUR_MS, "settle_by_ms": now_ms + 31 * HOUR_MS}
+    scene.expect(
+        scene.queue(alice, bob, 1, settle_by_ms=now_ms + HOUR_MS),
+        scene.transfer(alice, bob, 20, settle_by_ms=now_ms + HOUR_MS),
+        scene.queue(alice, bob, 300, priority=2, settle_by_ms=now_ms + 24 * HOUR_MS),
+        (scene.queue(alice, bob, 4_000, **later), TIMED),
+        scene.transfer(alice, scene.alder, 500),
+        (scene.transfer(alice, alice, 600, payload_root=b"n" * 32), "SAME_ACCOUNT"),
+    )
+    block = RestrictionFlag.BLOCK_AMOUNT
+    scene.expect(
+        scene.restrict(scene.authority, scene.savings, block, order=1, amount_minor=700),
+        scene.restrict(scene.authority, scene.savings, block, order=2, amount_minor=8, asset="JPY"),
+    )
+    for hours in (30, 50, 74):
+        scene.skip_to(now_ms + hours * HOUR_MS)
+        play.block()
+    folder = tmp_path_factory.mktemp("deadlines")
+    export(folder, Source(certified(play)))
+    return folder
+
+
+def test_only_intraday_deadlines_are_time_specific(deadlines: Path) -> None:
+    with connect(deadlines) as database:
+        rows = database.sql(QUERIES[4]).filter(f"bank = '{A}'").order("business_date").fetchall()
+    assert rows == [
+        (FIRST, "EUR", A, 0, 321, 0, 21, 0),
+        (SECOND, "EUR", A, 10_000 - 321, 4_000, 0, 4_000, 0),
+        (THIRD, "EUR", A, 10_000 - 4_321, 0, 0, 0, 0),
+    ]
+
+
+def test_markers_do_not_count_as_payments(deadlines: Path) -> None:
+    with connect(deadlines) as database:
+        assert database.execute(QUERIES[0]).fetchall()[0] == (FIRST, "EUR", 4, 821)
+        assert [row[3] for row in database.execute(QUERIES[8]).fetchall()] == [1]
+
+
+def test_orders_show_each_blocked_amount_once(deadlines: Path) -> None:
+    with connect(deadlines) as database:
+        rows = database.sql(QUERIES[9]).fetchall()
+    assert [(row[2][:2], *row[4:]) for row in rows if row[-1]] == [
+        ("01", "EUR", 10_000, 0, 700),
+        ("02", "JPY", None, None, 8),
+    ]
 
 
 def test_concentration_counts_only_the_five_largest_banks() -> None:

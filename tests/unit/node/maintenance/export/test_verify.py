@@ -212,6 +212,6 @@ def test_two_readers_are_compared_across_batches(theirs: list[list[int]], is_sam
 def test_another_network_and_another_format_are_refused(folder: Path) -> None:
     with pytest.raises(OperationalError, match="belongs to a different network"):
         Verifier(folder, replace(genesis(), name="other")).run()
-    forge_manifest(folder, FIRST, lambda manifest: manifest.update(format="tallystick-export/2"))
-    with pytest.raises(OperationalError, match="has the format 'tallystick-export/2'"):
+    forge_manifest(folder, FIRST, lambda manifest: manifest.update(format="tallystick-export/3"))
+    with pytest.raises(OperationalError, match="has the format 'tallystick-export/3'"):
         Verifier(folder, genesis()).run()

@@ -1,0 +1,10 @@
+CREATE OR REPLACE VIEW blocks AS SELECT * FROM read_parquet('day=*/blocks.parquet', hive_partitioning = true, hive_types = {'day': DATE});
+CREATE OR REPLACE VIEW transactions AS SELECT * FROM read_parquet('day=*/transactions.parquet', hive_partitioning = true, hive_types = {'day': DATE});
+CREATE OR REPLACE VIEW payments AS SELECT * FROM read_parquet('day=*/payments.parquet', hive_partitioning = true, hive_types = {'day': DATE});
+CREATE OR REPLACE VIEW entries AS SELECT * FROM read_parquet('day=*/entries.parquet', hive_partitioning = true, hive_types = {'day': DATE});
+CREATE OR REPLACE VIEW findings AS SELECT * FROM read_parquet('day=*/findings.parquet', hive_partitioning = true, hive_types = {'day': DATE});
+CREATE OR REPLACE VIEW accounts AS SELECT * FROM read_parquet('day=*/accounts.parquet', hive_partitioning = true, hive_types = {'day': DATE});
+CREATE OR REPLACE VIEW balances AS SELECT * FROM read_parquet('day=*/balances.parquet', hive_partitioning = true, hive_types = {'day': DATE});
+CREATE OR REPLACE VIEW assets AS SELECT * FROM read_parquet('day=*/assets.parquet', hive_partitioning = true, hive_types = {'day': DATE});
+CREATE OR REPLACE VIEW limits AS SELECT * FROM read_parquet('day=*/limits.parquet', hive_partitioning = true, hive_types = {'day': DATE});
+CREATE OR REPLACE VIEW restrictions AS SELECT * FROM read_parquet('day=*/restrictions.parquet', hive_partitioning = true, hive_types = {'day': DATE});
