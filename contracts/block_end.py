@@ -2,10 +2,14 @@
 every pending payment that the block ended.
 
 All outcomes without a transaction share one budget. A block ends at most as many payments as it can
-have transactions, and expiry gets a quarter of what the transactions leave of that.
+have transactions, and expiry gets a quarter of what the transactions leave of that. From level 7,
+expiry is also metered: it gets what the transactions leave of their budget, and at least a quarter.
 """
 
+from typing import Final
+
 from tallystick.contracts import deals, holds, pending
+from tallystick.contracts.execution_cost import charge_endings
 from tallystick.contracts.expiry_index import sweep, unschedule
 from tallystick.contracts.replay_protection import TRANSACTIONS_PER_EXPIRY
 from tallystick.contracts.state import (
@@ -15,20 +19,28 @@ from tallystick.contracts.state import (
     decode_record,
 )
 from tallystick.network.proofs.hold_records import WAITING
-from tallystick.network.proofs.pending_records import DEAL, PENDING_RECORD
+from tallystick.network.proofs.pending_records import DEAL, PENDING_RECORD, bank_in_key
 from tallystick.network.wire.errors import present
 
+EXPIRY_WORK_MIN: Final = 8_000
+"""The least metered work for expiry. It exceeds the cost of a sweep's probes, so that every block
+makes progress whatever `block_work_max` is.
+"""
 
-def expire_overdue(working: WorkingSet, outcomes_max: int) -> None:
+
+def expire_overdue(working: WorkingSet, outcomes_max: int, budget: int) -> None:
     """Expire overdue payments and delete markers that are no longer needed.
 
-    `outcomes_max` is the block's budget for outcomes without a transaction.
+    `outcomes_max` is the block's budget for outcomes without a transaction, and `budget` the
+    metered work that its transactions could use.
     """
+    is_metered = working.level.cost > 1
+    work_max = max(budget, working.meter.work + max(EXPIRY_WORK_MIN, budget // 4))
     ended = len(working.ending)
     ended_max = ended - (-max(0, outcomes_max - ended) // TRANSACTIONS_PER_EXPIRY)
 
     def expire(key: bytes) -> bool:
-        if len(working.ending) >= ended_max:
+        if len(working.ending) >= ended_max or (is_metered and working.meter.work >= work_max):
             return False
         if key.startswith(WAITING):
             holds.expire_held(working, key)
@@ -36,6 +48,8 @@ def expire_overdue(working: WorkingSet, outcomes_max: int) -> None:
             deals.forget_deal(working, key)
         else:
             _expire_instruction(working, key)
+        if is_metered:
+            charge_endings(working)
         return True
 
     sweep(working, expire)
@@ -46,7 +60,7 @@ def _expire_instruction(working: WorkingSet, key: bytes) -> None:
     if record.state:
         pending.expire(working, pending.opened(key, record))
     else:
-        unschedule(working, record.due)
+        unschedule(working, record.due, bank_in_key(key))
         working.delete(key)
 
 

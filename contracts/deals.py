@@ -10,7 +10,7 @@ from tallystick.contracts import pending
 from tallystick.contracts.authorization import meets_threshold
 from tallystick.contracts.expiry_index import schedule, unschedule
 from tallystick.contracts.pending import Pending
-from tallystick.contracts.state import WorkingSet, decode_record
+from tallystick.contracts.state import Account, WorkingSet, decode_record
 from tallystick.network.proofs.pending_records import (
     DEAL_RECORD,
     DealRecord,
@@ -39,7 +39,7 @@ def commit_fault(working: WorkingSet, wish: Instruction) -> RejectReason | None:
         forget_deal(working, key)
         return None
     first = _side(working, deal)
-    payer = present(working.accounts[deal.account], "the first side of a deal has no account")
+    payer = _first_payer(working, deal.account)
     if first.record.until_ms < working.time_ms:
         pending.expire(working, first)
         return None
@@ -69,7 +69,7 @@ def settle_first_side(working: WorkingSet, first: Pending) -> None:
     pending.settle(working, first, Cause.FUNDED, side.own_amounts)
     key = deal_key(side)
     until_ms = max(side.settle_by_ms, working.time_ms + working.id_reserved_ms)
-    due = schedule(working, until_ms, key)
+    due = schedule(working, until_ms, key, _first_payer(working, side.account).participant)
     deal = DealRecord(1, terms_digest(side), side.account, side.id, until_ms, due)
     working.written[key] = DEAL_RECORD.encode(deal)
 
@@ -77,11 +77,14 @@ def settle_first_side(working: WorkingSet, first: Pending) -> None:
 def forget_deal(working: WorkingSet, key: bytes) -> None:
     """Delete the record of a settled deal whose name is no longer in use."""
     deal = present(decode_record(DEAL_RECORD, working.record(key)), "a due deal has no record")
-    unschedule(working, deal.due)
+    unschedule(working, deal.due, _first_payer(working, deal.account).participant)
     working.delete(key)
 
 
+def _first_payer(working: WorkingSet, account_id: bytes) -> Account:
+    return present(working.accounts[account_id], "the first side of a deal has no account")
+
+
 def _side(working: WorkingSet, deal: DealRecord) -> Pending:
-    payer = present(working.accounts[deal.account], "the first side of a deal has no account")
-    key = pending_key(payer.participant, deal.account, deal.id)
+    key = pending_key(_first_payer(working, deal.account).participant, deal.account, deal.id)
     return pending.opened(key, present(pending.record_at(working, key), "a deal has no first side"))

@@ -5,64 +5,101 @@ records, and the index takes space only for entries that are still listed. It is
 replay protection windows, so a backlog of expiries never delays a non-inclusion proof, and a
 window's entries do not show which payments were held.
 
+From level 7, each bank has its own slots, and the shared index lists only those. Banks with overdue
+entries take turns, so one bank's backlog does not delay another bank's expiries.
+
 A record past its deadline counts as expired even if the sweep has not reached it.
 """
 
+from collections import deque
 from collections.abc import Callable
 from typing import Final
+
+from msgspec.structs import replace
 
 from tallystick.contracts.state import WorkingSet, decode_record
 from tallystick.network.proofs.expiry_windows import window_start
 from tallystick.network.proofs.hold_records import DuePosition
 from tallystick.network.proofs.pending_records import (
+    BANK_DUE,
+    BANK_SLOT,
+    DUE_ENTRY,
     DUE_MARK,
     DUE_MARK_KEY,
     DUE_SLOT,
+    BankCursor,
+    BankSlot,
+    DueEntry,
     DueMark,
     DueSlot,
+    LimitUsage,
+    bank_entry_key,
+    bank_in_key,
+    bank_slot_key,
     due_entry_key,
     due_slot_key,
 )
 from tallystick.network.wire.errors import present
 
 PROBES_MAX: Final = 1_024
-"""The maximum slots and positions that one sweep reads, at about 4 µs each."""
+"""The maximum slots and positions that one sweep reads, at about 4 µs each. From level 7, it reads
+as many again in the banks' slots.
+"""
+
+FIRST_BANK_NUMBER: Final = 2**40
+"""The number of the first entry in a bank's slot. Lower numbers are in the shared index."""
+
+Expire = Callable[[bytes], bool]
+"""Removes the entry of an overdue record and returns True, or returns False if the block has no
+budget left.
+"""
 
 
-def schedule(working: WorkingSet, deadline_ms: int, key: bytes) -> DuePosition:
-    """List the record at `key` under a deadline that has not passed, and return its position."""
+def schedule(
+    working: WorkingSet, deadline_ms: int, key: bytes, bank: int, usage: LimitUsage | None = None
+) -> DuePosition:
+    """List a bank's record under a deadline that has not passed, and return its position.
+
+    `unschedule` returns `usage`. It is kept here because released clients read the record itself.
+    """
     slot_ms = window_start(deadline_ms, working.window_ms)
-    slot = _slot(working, slot_ms) or DueSlot(1, 0, 0)
+    if not working.level.expiry_by_bank:
+        return _add_shared_entry(working, slot_ms, key)
+    slot_key = bank_slot_key(bank, slot_ms)
+    slot = _read_bank_slot(working, slot_key)
+    if slot is None:
+        slot = BankSlot(2, FIRST_BANK_NUMBER, 0, _add_shared_entry(working, slot_ms, slot_key)[1])
     position = slot_ms, slot.next_number
-    working.written[due_entry_key(position)] = key
-    grown = DueSlot(1, slot.next_number + 1, slot.entries + 1)
-    working.written[due_slot_key(slot_ms)] = DUE_SLOT.encode(grown)
-    mark = _mark(working) or DueMark(1, window_start(working.time_ms, working.window_ms), 0, 0)
-    _put_mark(working, mark.slot_ms, mark.number, mark.entries + 1)
+    working.written[bank_entry_key(bank, position)] = DUE_ENTRY.encode(DueEntry(2, key, usage))
+    grown = BankSlot(2, slot.next_number + 1, slot.entries + 1, slot.shared_number)
+    working.written[slot_key] = BANK_SLOT.encode(grown)
     return position
 
 
-def unschedule(working: WorkingSet, position: DuePosition) -> None:
-    """Remove an entry from the index."""
-    slot = present(_slot(working, position[0]), "an entry of the expiry index has no slot")
-    working.delete(due_entry_key(position))
-    if slot.entries == 1:
-        working.delete(due_slot_key(position[0]))
-    else:
-        shrunk = DueSlot(1, slot.next_number, slot.entries - 1)
-        working.written[due_slot_key(position[0])] = DUE_SLOT.encode(shrunk)
-    mark = present(_mark(working), "the expiry index has an entry but no cursor")
-    _put_mark(working, mark.slot_ms, mark.number, mark.entries - 1)
+def unschedule(working: WorkingSet, position: DuePosition, bank: int) -> LimitUsage | None:
+    """Remove an entry from the index, and return the limit usage that was stored with it."""
+    if position[1] < FIRST_BANK_NUMBER:
+        _remove_shared_entry(working, position)
+        return None
+    slot_key, entry_key = bank_slot_key(bank, position[0]), bank_entry_key(bank, position)
+    slot = present(_read_bank_slot(working, slot_key), "an entry of the expiry index has no slot")
+    entry = present(decode_record(DUE_ENTRY, working.record(entry_key)), "a due entry is missing")
+    working.delete(entry_key)
+    if slot.entries > 1:
+        working.written[slot_key] = BANK_SLOT.encode(replace(slot, entries=slot.entries - 1))
+        return entry.usage
+    working.delete(slot_key)
+    if slot.shared_number is not None:
+        _remove_shared_entry(working, (position[0], slot.shared_number))
+    return entry.usage
 
 
-def sweep(working: WorkingSet, expire: Callable[[bytes], bool]) -> None:
-    """Pass the keys of overdue records to `expire`, oldest slot first.
-
-    `expire` must remove the entry and return True, or return False if the block has no budget left.
-    """
-    mark = _mark(working)
+def sweep(working: WorkingSet, expire: Expire) -> None:
+    """Pass the keys of overdue records to `expire`, each bank's oldest slot first."""
+    mark = _read_mark(working)
     if mark is None:
         return
+    cursors = {cursor.bank: cursor for cursor in mark.overdue_banks}
     slot_ms, number = mark.slot_ms, mark.number
     current_ms = window_start(working.time_ms, working.window_ms)
     for _ in range(PROBES_MAX):
@@ -72,24 +109,88 @@ def sweep(working: WorkingSet, expire: Callable[[bytes], bool]) -> None:
             slot_ms, number = slot_ms + working.window_ms, 0
             continue
         key = working.record(due_entry_key((slot_ms, number)))
-        if key is not None and not expire(key):
+        if key is not None and key.startswith(BANK_DUE):
+            cursor = _open_bank_slot(working, key, (slot_ms, number))
+            cursors.setdefault(cursor.bank, cursor)
+        elif key is not None and not expire(key):
             break
         number += 1
-    after = _mark(working)
-    if after is not None and (slot_ms, number) != (mark.slot_ms, mark.number):
-        _put_mark(working, slot_ms, number, after.entries)
+    overdue_banks = _sweep_banks(working, deque(cursors.values()), current_ms, expire)
+    after = _read_mark(working)
+    swept = DueMark(1, slot_ms, number, 0 if after is None else after.entries, overdue_banks)
+    if swept != after:
+        _write_mark(working, swept)
 
 
-def _slot(working: WorkingSet, slot_ms: int) -> DueSlot | None:
+def _open_bank_slot(working: WorkingSet, slot_key: bytes, position: DuePosition) -> BankCursor:
+    """Take a bank's overdue slot out of the shared index, and return a cursor at its start."""
+    slot = present(_read_bank_slot(working, slot_key), "the expiry index lists a missing slot")
+    working.written[slot_key] = BANK_SLOT.encode(replace(slot, shared_number=None))
+    _remove_shared_entry(working, position)
+    return BankCursor(bank_in_key(slot_key), position[0], FIRST_BANK_NUMBER)
+
+
+def _sweep_banks(
+    working: WorkingSet, cursors: deque[BankCursor], current_ms: int, expire: Expire
+) -> tuple[BankCursor, ...]:
+    """Advance the banks' cursors in turn. Return those that have not caught up, next turn first."""
+    for _ in range(PROBES_MAX):
+        if not cursors:
+            break
+        bank, slot_ms, number = cursors[0]
+        if working.record(bank_slot_key(bank, slot_ms)) is None:
+            slot_ms, number = slot_ms + working.window_ms, FIRST_BANK_NUMBER
+        else:
+            stored = working.record(bank_entry_key(bank, (slot_ms, number)))
+            entry = decode_record(DUE_ENTRY, stored)
+            if entry is not None and not expire(entry.key):
+                break
+            number += 1
+        cursors.popleft()
+        if slot_ms < current_ms:
+            cursors.append(BankCursor(bank, slot_ms, number))
+    return tuple(cursors)
+
+
+def _add_shared_entry(working: WorkingSet, slot_ms: int, key: bytes) -> DuePosition:
+    slot = _read_shared_slot(working, slot_ms) or DueSlot(1, 0, 0)
+    position = slot_ms, slot.next_number
+    working.written[due_entry_key(position)] = key
+    grown = DueSlot(1, slot.next_number + 1, slot.entries + 1)
+    working.written[due_slot_key(slot_ms)] = DUE_SLOT.encode(grown)
+    mark = _read_mark(working) or DueMark(1, window_start(working.time_ms, working.window_ms), 0, 0)
+    _write_mark(working, replace(mark, entries=mark.entries + 1))
+    return position
+
+
+def _remove_shared_entry(working: WorkingSet, position: DuePosition) -> None:
+    slot = _read_shared_slot(working, position[0])
+    slot = present(slot, "an entry of the expiry index has no slot")
+    working.delete(due_entry_key(position))
+    if slot.entries == 1:
+        working.delete(due_slot_key(position[0]))
+    else:
+        shrunk = DueSlot(1, slot.next_number, slot.entries - 1)
+        working.written[due_slot_key(position[0])] = DUE_SLOT.encode(shrunk)
+    mark = present(_read_mark(working), "the expiry index has an entry but no cursor")
+    _write_mark(working, replace(mark, entries=mark.entries - 1))
+
+
+def _read_shared_slot(working: WorkingSet, slot_ms: int) -> DueSlot | None:
     return decode_record(DUE_SLOT, working.record(due_slot_key(slot_ms)))
 
 
-def _mark(working: WorkingSet) -> DueMark | None:
-    return decode_record(DUE_MARK, working.record(DUE_MARK_KEY))
+def _read_bank_slot(working: WorkingSet, slot_key: bytes) -> BankSlot | None:
+    return decode_record(BANK_SLOT, working.record(slot_key))
 
 
-def _put_mark(working: WorkingSet, slot_ms: int, number: int, entries: int) -> None:
-    if entries:
-        working.written[DUE_MARK_KEY] = DUE_MARK.encode(DueMark(1, slot_ms, number, entries))
+def _read_mark(working: WorkingSet) -> DueMark | None:
+    stored = working.record(DUE_MARK_KEY)
+    return None if stored is None else DUE_MARK.decode_own(stored)
+
+
+def _write_mark(working: WorkingSet, mark: DueMark) -> None:
+    if mark.entries or mark.overdue_banks:
+        working.written[DUE_MARK_KEY] = mark.encode()
     else:
         working.delete(DUE_MARK_KEY)

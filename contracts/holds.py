@@ -19,6 +19,7 @@ from tallystick.contracts import outcomes
 from tallystick.contracts.aml.active_limits import Limits
 from tallystick.contracts.aml.controls import Credit
 from tallystick.contracts.aml.evaluation import apply_review_rule
+from tallystick.contracts.aml.limit_release import describe_usage, release_usage
 from tallystick.contracts.authorization import meets_threshold
 from tallystick.contracts.clearance import deliver, is_debit_stopped
 from tallystick.contracts.expiry_index import schedule, unschedule
@@ -44,6 +45,7 @@ from tallystick.network.proofs.hold_records import (
     waiting_codec,
     waiting_key,
 )
+from tallystick.network.proofs.pending_records import bank_in_key
 from tallystick.network.proofs.receipts import Cause, Finding, Status
 from tallystick.network.wire.errors import broken, present
 from tallystick.network.wire.ids import TxDigest
@@ -91,7 +93,8 @@ def hold(working: WorkingSet, payment: Payment, debtor: Account) -> Decision:
         working.written[key] = WAITING_RECORD.encode(WaitingRecord(1, *fields))
         return held(_ASKED, ())
     working.controls.reserve(name, code, amount_minor)
-    due = schedule(working, payment.valid_until_ms, key)
+    usage = describe_usage(working, name, [code])
+    due = schedule(working, payment.valid_until_ms, key, debtor.participant, usage)
     working.written[key] = WAITING_RECORD.encode(WaitingRecord2(2, *fields, (), due))
     return interim(Status.HELD, _ASKED)
 
@@ -172,7 +175,11 @@ def _end(working: WorkingSet, key: bytes, record: WaitingRecord, cause: Cause) -
     """Mark a held payment as resolved. `move_funds` moves its funds later."""
     working.written[key] = None
     if isinstance(record, WaitingRecord2):
-        unschedule(working, record.due)
+        usage = unschedule(working, record.due, bank_in_key(key))
+        if usage is not None and cause != Cause.RELEASED:
+            payment = _payment_of(record)
+            unpaid = [(payment.asset, record.held_minor)]
+            release_usage(working, payment.account, usage, unpaid, was_held=True)
     working.ending.append(PendingResolution(TxDigest(key[-32:]), record, int(cause)))
 
 

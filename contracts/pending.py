@@ -11,6 +11,7 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from tallystick.contracts.aml.controls import Credit
+from tallystick.contracts.aml.limit_release import describe_usage, release_usage
 from tallystick.contracts.clearance import deliver, is_debit_stopped
 from tallystick.contracts.expiry_index import schedule, unschedule
 from tallystick.contracts.seeds import find_approval_key
@@ -85,7 +86,8 @@ def begin(
     key = pending_key(debtor.participant, name, instruction.id)
     unswept = decode_record(PENDING_RECORD, working.record(key))
     if unswept is not None:
-        unschedule(working, unswept.due)
+        unschedule(working, unswept.due, debtor.participant)
+    usage = describe_usage(working, name, instruction.totals())
     record = PendingRecord(
         format=1,
         state=int(state),
@@ -93,7 +95,7 @@ def begin(
         reserved=reserved,
         instruction=encode(instruction),
         until_ms=instruction.settle_by_ms,
-        due=schedule(working, instruction.settle_by_ms, key),
+        due=schedule(working, instruction.settle_by_ms, key, debtor.participant, usage),
         height=working.height,
         capturer=instruction.capturer,
         reason=reason.number,
@@ -144,12 +146,14 @@ def _end(
 ) -> None:
     key, record, instruction = pending
     until_ms = working.time_ms + working.id_reserved_ms
-    due = schedule(working, until_ms, key)
-    unschedule(working, record.due)
+    payer = present(working.accounts[instruction.account], "a pending instruction has no payer")
+    due = schedule(working, until_ms, key, payer.participant)
+    if (usage := unschedule(working, record.due, payer.participant)) is not None:
+        unpaid, was_held = _unpaid_amounts(instruction, moved), record.state == PendingState.REVIEW
+        release_usage(working, instruction.account, usage, unpaid.items(), was_held)
     marker = replace(record, state=0, reserved=(), instruction=b"", reason=reason)
     marker = replace(marker, until_ms=until_ms, due=due, height=working.height)
     working.written[key] = PENDING_RECORD.encode(marker)
-    payer = present(working.accounts[instruction.account], "a pending instruction has no payer")
     if record.state == PendingState.REVIEW:
         working.delete(find_approval_key(working, instruction.account, payer, record.digest))
     elif record.state == PendingState.COUNTERPARTY:
@@ -160,6 +164,15 @@ def _end(
     digest, raw = TxDigest(record.digest), record.instruction
     ended = ResolvedPayment(digest, raw, instruction, int(status), reason, int(cause), moved)
     working.ending.append(EndingInstruction(ended, record.reserved))
+
+
+def _unpaid_amounts(instruction: Instruction, moved: Sequence[int]) -> dict[str, int]:
+    """Return what the sender's legs did not move, by asset. `moved` is empty if nothing did."""
+    unpaid = dict(instruction.totals())
+    for leg, moved_minor in zip(instruction.legs, moved, strict=False):
+        if moved_minor:
+            unpaid[leg.asset] -= moved_minor
+    return unpaid
 
 
 def move_funds(working: WorkingSet, ending: EndingInstruction) -> ResolvedPayment:

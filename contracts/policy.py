@@ -130,7 +130,7 @@ def link_customer(working: WorkingSet, wish: LinkCustomer, sender: Account) -> D
 
     An account never leaves its customer, or regrouping would reset a total or escape a restriction.
     Linking it to the same customer again has no effect. Rejects with the first that applies of
-    NOT_PERMITTED, ALREADY_LINKED and TOO_MANY_ACCOUNTS.
+    NOT_PERMITTED, ALREADY_LINKED, TOO_MANY_ACCOUNTS and TOO_MANY_COUNTERS.
     """
     controls = working.controls
     for name in wish.holders:
@@ -145,6 +145,9 @@ def link_customer(working: WorkingSet, wish: LinkCustomer, sender: Account) -> D
     joining = [name for name in wish.holders if not states[name].customer]
     if len(customer.members) + len(joining) > bounds.CUSTOMER_ACCOUNTS_MAX:
         return rejected(RejectReason.TOO_MANY_ACCOUNTS)
+    counters = sum(states[name].count_counters() for name in joining)
+    if working.level.cost > 1 and counters > bounds.LINKED_COUNTERS_MAX:
+        return rejected(RejectReason.TOO_MANY_COUNTERS)
     for name in joining:
         holder = present(working.accounts[name], "an account to link does not exist")
         controls.link(name, wish.customer, dict(holder.balances))

@@ -92,7 +92,13 @@ class Level(Struct, array_like=True, frozen=True):
     netting: int = 1
     """The version of the netting pass and of the close (see `tallystick.contracts.queues`)."""
     cost: int = 1
-    """The version of the execution cost schedule."""
+    """The version of the execution cost. Version 2 meters execution (see
+    `tallystick.contracts.execution_cost`).
+    """
+    releases_limits: bool = False
+    """Whether money that a pending payment did not move stops counting towards amount limits."""
+    expiry_by_bank: bool = False
+    """Whether banks take turns in the expiry index."""
 
 
 _FIRST_KINDS: Final = (
@@ -197,12 +203,14 @@ _LEVEL_7: Final = replace(
     number=7,
     kinds=(*_LEVEL_6.kinds, (24, "replace_seed")),
     records=(*_LEVEL_6.records, ("approval-seeds", 1), ("authority-keys", 1), ("former-keys", 1)),
-    golden="7b25c4474237e48e6e6c290ec14e09ab04c2ca11643def4bab62009688ccc981",
+    golden="eaf3a0b573be018297ca1554cad2acb2994e4697a9d0c5fb8594cd1cd8b8350a",
     independent_approvals=True,
     binding_orders=True,
     binding_business_day=True,
     netting=2,
     cost=2,
+    releases_limits=True,
+    expiry_by_bank=True,
 )
 
 LEVELS: Final = {

@@ -230,7 +230,7 @@ def execute_block(state: StateReader, block: BlockInput) -> BlockResult:
     if level.lapses:
         expire_entries(working, closing)
     if level.controls:
-        expire_overdue(working, entries_max)
+        expire_overdue(working, entries_max, transaction_budget(block.parameters))
     ended = settle_resolved(working)
     passes = run_passes(working, block) if level.queues else []
     if level.cost > 1:

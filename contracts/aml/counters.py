@@ -1,8 +1,8 @@
 """Rolling totals of amounts and payment counts, kept as rings of buckets.
 
 The current bucket is incomplete, so a period covers one bucket more than its length needs. The
-error is less than one bucket and always on the strict side. Nothing is ever subtracted, and totals
-saturate instead of overflowing.
+error is less than one bucket and always on the strict side. Totals saturate instead of
+overflowing.
 
 A counter stores each period's total up to the current five-minute slot. A payment therefore costs
 the same however full the rings are, and the rings are decoded only when the slot changes.
@@ -118,6 +118,20 @@ class Tally(Struct, array_like=True, gc=False):
                 for each in zip(theirs.indexes, theirs.amounts_minor, theirs.payments, strict=True):
                     ours.add(*each)
         self.ring_bits |= other.ring_bits
+        self._store(rings, time_ms)
+
+    def subtract(self, amount_minor: int, counted_ms: int, ring_bits: int, time_ms: int) -> None:
+        """Take back an amount that the rings in `ring_bits` counted at `counted_ms`.
+
+        A bucket that has expired is gone, and a saturated one no longer knows its true total.
+        """
+        rings = self._filled_rings()
+        for position, ring in enumerate(rings):
+            bucket = counted_ms // _KEPT[position].bucket_ms
+            if ring is not None and ring_bits >> position & 1 and bucket in ring.indexes:
+                index = ring.indexes.index(bucket)
+                if ring.amounts_minor[index] < AMOUNT_MINOR_MAX:
+                    ring.amounts_minor[index] = max(0, ring.amounts_minor[index] - amount_minor)
         self._store(rings, time_ms)
 
     def since_ms(self, span: Span) -> int | None:

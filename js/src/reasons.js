@@ -119,6 +119,7 @@ const TABLE = [
   [250n, "NOT_A_SETTLEMENT_ACCOUNT", true, "Only a bank's root account or settlement account can send a payment with an earliest time."],
   [260n, "SEIZURE_OVER_LIMIT", true, "The seizure exceeds a limit that the network sets for the receiving account."],
   [270n, "BLOCKED_BY_QUEUE", true, "The paying account has an urgent or high payment queued ahead."],
+  [280n, "TOO_MANY_COUNTERS", true, "The accounts have too many running totals for one link. Link fewer accounts at a time."],
 ];
 
 /** Files write the reasons from this number on as numbers, so that earlier releases can read them. */

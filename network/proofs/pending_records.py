@@ -5,9 +5,10 @@
 
 from collections.abc import Iterable
 from enum import IntEnum
-from typing import Annotated, Final, Literal
+from typing import Annotated, Final, Literal, NamedTuple
 
 from msgspec import Meta, Struct
+from msgspec.structs import astuple
 
 from tallystick.network.proofs.hold_records import DuePosition, FirstApproval
 from tallystick.network.wire import bounds
@@ -30,6 +31,7 @@ APPROVAL: Final = b"approval/"
 APPROVAL_SEEDS: Final = b"approval-seeds/"
 DEAL: Final = b"deal/"
 DUE: Final = b"due/"
+BANK_DUE: Final = DUE + b"bank/"
 DUE_MARK_KEY: Final = b"due"
 
 _DEAL: Final = Tag(b"tallystick/deal")
@@ -106,6 +108,14 @@ class DealRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields=Tru
     due: DuePosition = (0, 0)
 
 
+class BankCursor(NamedTuple):
+    """The next position in a bank's slots that the sweep reads."""
+
+    bank: U64
+    slot_ms: TimeMs
+    number: U64
+
+
 class DueMark(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
     """The expiry index's cursor. The record exists only while the index has entries."""
 
@@ -113,6 +123,12 @@ class DueMark(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
     slot_ms: TimeMs
     number: U64
     entries: U64
+    overdue_banks: tuple[BankCursor, ...] = ()
+    """The banks that may have overdue entries, next turn first. Left out of the record if empty."""
+
+    def encode(self) -> bytes:
+        """Return the record, in the format of level 4 unless a bank has overdue entries."""
+        return DUE_MARK.encode(self if self.overdue_banks else astuple(self)[:-1])
 
 
 class DueSlot(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
@@ -123,17 +139,59 @@ class DueSlot(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
     entries: U64
 
 
+class BankSlot(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
+    """The header of one bank's time slot, from level 7."""
+
+    format: Literal[2]
+    next_number: U64
+    entries: U64
+    shared_number: U64 | None
+    """The slot's entry in the shared index, or None once the bank has a cursor for it."""
+
+
+class CountedRings(NamedTuple):
+    """The rings that counted a payment in one asset, as `Counter.ring_bits`."""
+
+    account: U64
+    customer: U64 | None
+    """None if the account had no customer."""
+
+
+class LimitUsage(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
+    """Where a pending payment counts towards its payer's limits."""
+
+    time_ms: TimeMs
+    rings: Annotated[tuple[CountedRings, ...], Meta(max_length=bounds.LEGS_MAX)]
+    """One entry for each asset that the payer pays, sorted by asset code."""
+
+
+class DueEntry(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
+    """An entry in a bank's time slot."""
+
+    format: Literal[2]
+    key: bytes
+    """The key of the record that is due."""
+    usage: LimitUsage | None
+
+
 PENDING_RECORD: Final = Codec(PendingRecord, bytes_max=bounds.TRANSACTION_BYTES_MAX + 2_048)
 APPROVAL_RECORD: Final = Codec(ApprovalRecord, bytes_max=1_024)
 APPROVAL_SEEDS_RECORD: Final = Codec(ApprovalSeeds, bytes_max=256)
 DEAL_RECORD: Final = Codec(DealRecord, bytes_max=160)
-DUE_MARK: Final = Codec(DueMark, bytes_max=32)
+DUE_MARK: Final = Codec(DueMark, bytes_max=32 + 24 * bounds.PARTICIPANTS_MAX)
 DUE_SLOT: Final = Codec(DueSlot, bytes_max=32)
+BANK_SLOT: Final = Codec(BankSlot, bytes_max=32)
+DUE_ENTRY: Final = Codec(DueEntry, bytes_max=256)
 
 
 def pending_key(bank: int, account: bytes, id_: bytes) -> bytes:
     """Return the state key of a pending instruction, given its payer's bank, payer and id."""
     return PENDING + bank.to_bytes(4, "big") + account + id_
+
+
+def bank_in_key(key: bytes) -> int:
+    """Return the bank of a held payment, a pending instruction or a bank's slot, given its key."""
+    return int.from_bytes(key.removeprefix(DUE).partition(b"/")[2][:4], "big")
 
 
 def approval_key(digest: bytes, seed: bytes) -> bytes:
@@ -172,3 +230,13 @@ def due_slot_key(slot_ms: int) -> bytes:
 def due_entry_key(position: DuePosition) -> bytes:
     """Return the state key of an index entry. Its value is the key of the record that is due."""
     return due_slot_key(position[0]) + position[1].to_bytes(8, "big")
+
+
+def bank_slot_key(bank: int, slot_ms: int) -> bytes:
+    """Return the state key of the header of a bank's time slot."""
+    return BANK_DUE + bank.to_bytes(4, "big") + slot_ms.to_bytes(8, "big")
+
+
+def bank_entry_key(bank: int, position: DuePosition) -> bytes:
+    """Return the state key of a `DueEntry`."""
+    return bank_slot_key(bank, position[0]) + position[1].to_bytes(8, "big")

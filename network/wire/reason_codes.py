@@ -495,6 +495,11 @@ class RejectReason(ReasonFields):
     BLOCKED_BY_QUEUE = outcome(
         270, "BLOCKED_BY_QUEUE", "The paying account has an urgent or high payment queued ahead."
     )
+    TOO_MANY_COUNTERS = outcome(
+        280,
+        "TOO_MANY_COUNTERS",
+        "The accounts have too many running totals for one link. Link fewer accounts at a time.",
+    )
 
 
 BY_NUMBER = {reason.number: reason for reason in RejectReason}

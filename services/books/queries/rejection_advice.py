@@ -251,6 +251,9 @@ _ADVICE: Final[Mapping[RejectReason, Advice]] = MappingProxyType(
         RejectReason.TOO_MANY_ACCOUNTS: Advice(
             "The customer has too many accounts", "Link fewer accounts to this customer."
         ),
+        RejectReason.TOO_MANY_COUNTERS: Advice(
+            "The link is too large", "Link these accounts to the customer in smaller groups."
+        ),
         RejectReason.NO_CUSTOMER: Advice(
             "The account is not linked to a customer",
             "Link the account to its customer first, or restrict the account alone.",

@@ -48,7 +48,7 @@ from tallystick.network.wire.transactions import (
     TwoAbove,
 )
 from tests.deciding import money_of
-from tests.vectors.levels import authority, controls, instructions, queues, seeds
+from tests.vectors.levels import authority, budgets, controls, instructions, queues, seeds
 from tests.vectors.levels.play import (
     ALDER,
     BIRCH,
@@ -366,6 +366,7 @@ PLAYS = {
         *instructions.SCENES,
         *queues.SCENES,
         *seeds.SCENES,
+        *budgets.SCENES,
     ),
 }
 """Maps each protocol level to the scenarios in its golden history."""

@@ -1,0 +1,70 @@
+"""Takes the money that a pending payment did not move out of its payer's rolling totals.
+
+From level 7, a payment remembers when it was counted and in which rings. When it ends, the unpaid
+amount leaves exactly those buckets, if they are still live. The number of payments stays, so that
+voiding cannot hide attempts from a rule that counts them.
+"""
+
+from collections.abc import Iterable
+from typing import Final
+
+from tallystick.contracts.aml.control_state import DEFERRED, HELD, SENT, ControlState
+from tallystick.contracts.state import WorkingSet
+from tallystick.contracts.work_meter import WORK_COUNTER
+from tallystick.network.proofs.pending_records import CountedRings, LimitUsage
+from tallystick.network.wire.errors import present
+
+_ALL_RINGS: Final = -1
+
+
+def describe_usage(working: WorkingSet, payer: bytes, assets: Iterable[str]) -> LimitUsage | None:
+    """Return where a payment that begins now is counted, or None if the level never releases it."""
+    if not working.level.releases_limits:
+        return None
+    account, customer = _controls_of(working, payer)
+    rings = [
+        CountedRings(_sent_rings(account, asset), customer and _sent_rings(customer, asset))
+        for asset in assets
+    ]
+    return LimitUsage(working.time_ms, tuple(rings))
+
+
+def release_usage(
+    working: WorkingSet,
+    payer: bytes,
+    usage: LimitUsage,
+    unpaid: Iterable[tuple[str, int]],
+    was_held: bool,
+) -> None:
+    """Subtract the `unpaid` minor units, by asset in the order of `usage`, from the counters."""
+    account, customer = _controls_of(working, payer)
+    flow = HELD if was_held else SENT
+    for (asset, amount_minor), rings in zip(unpaid, usage.rings, strict=True):
+        if not amount_minor:
+            continue
+        counters = [(account, flow, rings.account)]
+        if not was_held:
+            counters.append((account, DEFERRED, _ALL_RINGS))
+        if customer is not None:
+            # A customer that the account joined later has taken over the account's rings.
+            ring_bits = rings.account if rings.customer is None else rings.customer
+            counters.append((customer, flow, ring_bits))
+        for state, counted_flow, ring_bits in counters:
+            tally = state.flows(asset)[counted_flow]
+            if tally is not None and ring_bits:
+                tally.subtract(amount_minor, usage.time_ms, ring_bits, working.time_ms)
+                working.meter.work += WORK_COUNTER
+        working.controls.unchecked[asset].pop(payer, None)
+
+
+def _controls_of(working: WorkingSet, payer: bytes) -> tuple[ControlState, ControlState | None]:
+    account = working.controls.of_account(payer)
+    if not account.customer:
+        return account, None
+    bank = present(working.accounts[payer], "a pending payment has no payer").participant
+    return account, working.controls.of_customer(bank, account.customer)
+
+
+def _sent_rings(state: ControlState, asset: str) -> int:
+    tally = state.flows(asset)[SENT]
+    return 0 if tally is None else tally.ring_bits
