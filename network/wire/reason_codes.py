@@ -28,476 +28,338 @@ class RejectReason(ReasonFields):
     numbers of 100 and above appear in receipts.
     """
 
-    MALFORMED = refusal(
-        1, "MALFORMED", "The data cannot be decoded in a format that this release supports."
-    )
-    OVERSIZED = refusal(2, "OVERSIZED", "The message exceeds its size limit.")
-    NON_CANONICAL = refusal(3, "NON_CANONICAL", "The data is not in canonical encoding.")
-    WRONG_CHAIN = refusal(4, "WRONG_CHAIN", "The transaction was signed for a different network.")
-    WRONG_LANE = refusal(5, "WRONG_LANE", "The transaction was signed for a different lane.")
+    MALFORMED = refusal(1, "The data cannot be decoded in a format that this release supports.")
+    OVERSIZED = refusal(2, "The message exceeds its size limit.")
+    NON_CANONICAL = refusal(3, "The data is not in canonical encoding.")
+    WRONG_CHAIN = refusal(4, "The transaction was signed for a different network.")
+    WRONG_LANE = refusal(5, "The transaction was signed for a different lane.")
     PAST_DEADLINE = refusal(
-        6,
-        "PAST_DEADLINE",
-        "The transaction's deadline (valid_until_ms) has passed, according to the ledger's time.",
+        6, "The transaction's deadline (valid_until_ms) has passed, according to the ledger's time."
     )
     TOO_FAR_DEADLINE = refusal(
         7,
-        "TOO_FAR_DEADLINE",
         "The transaction's deadline (valid_until_ms) is further in the future than this "
         "network allows.",
     )
-    BAD_SIGNATURE = refusal(
-        8, "BAD_SIGNATURE", "A signature is not valid for this transaction and public key."
-    )
+    BAD_SIGNATURE = refusal(8, "A signature is not valid for this transaction and public key.")
     HIGH_S_SIGNATURE = refusal(
-        9,
-        "HIGH_S_SIGNATURE",
-        "A signature is in high-s form. Normalize it to low s, or sign again.",
+        9, "A signature is in high-s form. Normalize it to low s, or sign again."
     )
-    BAD_KEY = refusal(10, "BAD_KEY", "A public key is not a valid compressed secp256k1 key.")
-    NO_SIGNATURE = refusal(11, "NO_SIGNATURE", "The transaction is not signed.")
-    TOO_MANY_SIGNATURES = refusal(
-        12, "TOO_MANY_SIGNATURES", "The transaction has too many signatures."
-    )
+    BAD_KEY = refusal(10, "A public key is not a valid compressed secp256k1 key.")
+    NO_SIGNATURE = refusal(11, "The transaction is not signed.")
+    TOO_MANY_SIGNATURES = refusal(12, "The transaction has too many signatures.")
     UNSORTED_SIGNATURES = refusal(
-        13,
-        "UNSORTED_SIGNATURES",
-        "Signatures must be sorted by public key, with no duplicate keys.",
+        13, "Signatures must be sorted by public key, with no duplicate keys."
     )
-    UNKNOWN_SUITE = refusal(
-        14, "UNKNOWN_SUITE", "This network does not support the signature suite."
-    )
-    BAD_FIELD = refusal(15, "BAD_FIELD", "A field has an invalid value.")
-    BAD_CERTIFICATE = refusal(
-        16, "BAD_CERTIFICATE", "The quorum certificate is invalid or has too few signatures."
-    )
-    BAD_PROOF = refusal(17, "BAD_PROOF", "The proof does not match the certified Merkle root.")
+    UNKNOWN_SUITE = refusal(14, "This network does not support the signature suite.")
+    BAD_FIELD = refusal(15, "A field has an invalid value.")
+    BAD_CERTIFICATE = refusal(16, "The quorum certificate is invalid or has too few signatures.")
+    BAD_PROOF = refusal(17, "The proof does not match the certified Merkle root.")
     ALREADY_ORDERED = refusal(
-        18,
-        "ALREADY_ORDERED",
-        "The transaction has already been ordered. Its first receipt shows the outcome.",
+        18, "The transaction has already been ordered. Its first receipt shows the outcome."
     )
     BLOCK_TOO_LARGE = refusal(
-        19, "BLOCK_TOO_LARGE", "The block exceeds the limit on transaction count or execution cost."
+        19, "The block exceeds the limit on transaction count or execution cost."
     )
-    OVERLOADED = refusal(20, "OVERLOADED", "The node is overloaded.", retryable=True)
-    QUOTA_SPENT = refusal(21, "QUOTA_SPENT", "The quota has been exceeded.", retryable=True)
+    OVERLOADED = refusal(20, "The node is overloaded.", retryable=True)
+    QUOTA_SPENT = refusal(21, "The quota has been exceeded.", retryable=True)
     NOT_READY = refusal(
         22,
-        "NOT_READY",
         "The node is not ready to accept requests.",
         retryable=True,
     )
     UNAUTHENTICATED = refusal(
-        30,
-        "UNAUTHENTICATED",
-        "Authentication failed. Provide a valid access token or client certificate.",
+        30, "Authentication failed. Provide a valid access token or client certificate."
     )
-    FORBIDDEN = refusal(31, "FORBIDDEN", "The caller does not have permission for this request.")
-    NOT_FOUND = refusal(32, "NOT_FOUND", "The requested item was not found on the ledger.")
-    BAD_REQUEST = refusal(33, "BAD_REQUEST", "The request does not match the API specification.")
-    FOREIGN_ACCOUNT = refusal(
-        34, "FOREIGN_ACCOUNT", "The account does not belong to the caller's bank."
-    )
+    FORBIDDEN = refusal(31, "The caller does not have permission for this request.")
+    NOT_FOUND = refusal(32, "The requested item was not found on the ledger.")
+    BAD_REQUEST = refusal(33, "The request does not match the API specification.")
+    FOREIGN_ACCOUNT = refusal(34, "The account does not belong to the caller's bank.")
 
     NOT_CONFIRMED = refusal(
         35,
-        "NOT_CONFIRMED",
         "The node could not confirm with a quorum in time that it is up to date, so nothing "
         "was read.",
         retryable=True,
     )
-    NOT_LEADER = refusal(
-        36, "NOT_LEADER", "This node is not the leader, so it cannot transfer leadership."
-    )
+    NOT_LEADER = refusal(36, "This node is not the leader, so it cannot transfer leadership.")
     BELOW_SNAPSHOT = refusal(
         37,
-        "BELOW_SNAPSHOT",
         "This node does not store transactions from blocks this old, because it joined from a "
         "snapshot or archived them. Try another node.",
     )
 
     NOT_AT_THIS_LEVEL = refusal(
         38,
-        "NOT_AT_THIS_LEVEL",
         "The network's protocol level does not support this transaction type yet. The "
         "governor can upgrade the network.",
     )
     WRONG_LEVEL = refusal(
         39,
-        "WRONG_LEVEL",
         "An upgrade must go to the next protocol level, and this release must support that level.",
     )
     OTHER_MEANING = refusal(
         40,
-        "OTHER_MEANING",
         "The upgrade's definition of the protocol level does not match the definition in this "
         "release.",
     )
     TOO_FEW_READY = refusal(
         41,
-        "TOO_FEW_READY",
         "Too few validators are ready for the upgrade, or a readiness statement is invalid or "
         "has expired.",
     )
-    RAISE_NOT_ALONE = refusal(
-        42, "RAISE_NOT_ALONE", "A protocol upgrade must be the only transaction in its block."
-    )
-    WRONG_SHARD = refusal(43, "WRONG_SHARD", "Another instance of the books service has this data.")
+    RAISE_NOT_ALONE = refusal(42, "A protocol upgrade must be the only transaction in its block.")
+    WRONG_SHARD = refusal(43, "Another instance of the books service has this data.")
 
-    UNKNOWN_ACCOUNT = outcome(100, "UNKNOWN_ACCOUNT", "The sending account does not exist.")
+    UNKNOWN_ACCOUNT = outcome(100, "The sending account does not exist.")
     WRONG_KEYS = outcome(
-        101,
-        "WRONG_KEYS",
-        "The signatures are not by the account's keys, or not exactly its threshold.",
+        101, "The signatures are not by the account's keys, or not exactly its threshold."
     )
-    ID_TAKEN = outcome(
-        102, "ID_TAKEN", "The account has already used this id for a different transaction."
-    )
-    UNKNOWN_CREDITOR = outcome(103, "UNKNOWN_CREDITOR", "The receiving account does not exist.")
-    UNKNOWN_ASSET = outcome(104, "UNKNOWN_ASSET", "The asset does not exist.")
-    INSUFFICIENT_FUNDS = outcome(
-        105, "INSUFFICIENT_FUNDS", "The balance does not cover the amount."
-    )
-    NOT_ISSUER = outcome(106, "NOT_ISSUER", "Only the asset's issuer can issue it.")
-    SUPPLY_CAP = outcome(
-        107, "SUPPLY_CAP", "Issuing this amount would exceed the asset's supply cap."
-    )
-    NOT_PERMITTED = outcome(
-        108, "NOT_PERMITTED", "The account does not have permission for this transaction."
-    )
-    SAME_ACCOUNT = outcome(109, "SAME_ACCOUNT", "The payer and the payee are the same account.")
-    SETTLE_BY_PASSED = outcome(
-        110, "SETTLE_BY_PASSED", "settle_by_ms had passed when the block was made."
-    )
-    CAP_PER_PAYMENT = outcome(
-        120, "CAP_PER_PAYMENT", "The amount exceeds the limit for a single payment (rule R01)."
-    )
+    ID_TAKEN = outcome(102, "The account has already used this id for a different transaction.")
+    UNKNOWN_CREDITOR = outcome(103, "The receiving account does not exist.")
+    UNKNOWN_ASSET = outcome(104, "The asset does not exist.")
+    INSUFFICIENT_FUNDS = outcome(105, "The balance does not cover the amount.")
+    NOT_ISSUER = outcome(106, "Only the asset's issuer can issue it.")
+    SUPPLY_CAP = outcome(107, "Issuing this amount would exceed the asset's supply cap.")
+    NOT_PERMITTED = outcome(108, "The account does not have permission for this transaction.")
+    SAME_ACCOUNT = outcome(109, "The payer and the payee are the same account.")
+    SETTLE_BY_PASSED = outcome(110, "settle_by_ms had passed when the block was made.")
+    CAP_PER_PAYMENT = outcome(120, "The amount exceeds the limit for a single payment (rule R01).")
     ROLLING_TOTAL = outcome(
-        121,
-        "ROLLING_TOTAL",
-        "The payments of the last 24 hours and this one exceed the limit (rule R04).",
+        121, "The payments of the last 24 hours and this one exceed the limit (rule R04)."
     )
     MISSING_RULE = outcome(
-        122,
-        "MISSING_RULE",
-        "No AML limit is set for this asset and tier, so payments are not allowed.",
+        122, "No AML limit is set for this asset and tier, so payments are not allowed."
     )
-    UNKNOWN_MEMBER = outcome(
-        130, "UNKNOWN_MEMBER", "The id does not belong to a validator in the current epoch."
-    )
-    UNKNOWN_SPARE = outcome(
-        131, "UNKNOWN_SPARE", "The id is not an approved spare id of this participant."
-    )
+    UNKNOWN_MEMBER = outcome(130, "The id does not belong to a validator in the current epoch.")
+    UNKNOWN_SPARE = outcome(131, "The id is not an approved spare id of this participant.")
     MEMBER_ID_USED = outcome(
         132,
-        "MEMBER_ID_USED",
         "The id is already assigned to a current validator, a former validator or a spare. "
         "Ids cannot be reused.",
     )
     MEMBER_KEY_USED = outcome(
         133,
-        "MEMBER_KEY_USED",
         "The vote key or TLS key belongs to a current or former validator. Keys cannot be reused.",
     )
     MEMBER_COUNT = outcome(
         134,
-        "MEMBER_COUNT",
         "The change would leave an invalid number of validators. A network needs 1 to 64, and "
         "PBFT does not allow 2 or 3.",
     )
     EPOCH_CLOSING = outcome(
         135,
-        "EPOCH_CLOSING",
         "Another validator set change in this block ends the epoch. Sign and submit this "
         "change again for the next epoch.",
     )
-    UNKNOWN_PARTICIPANT = outcome(
-        136, "UNKNOWN_PARTICIPANT", "The participant does not exist on this ledger."
-    )
-    TOO_MANY_SPARES = outcome(
-        137, "TOO_MANY_SPARES", "The change would exceed the limit on unused spare ids."
-    )
+    UNKNOWN_PARTICIPANT = outcome(136, "The participant does not exist on this ledger.")
+    TOO_MANY_SPARES = outcome(137, "The change would exceed the limit on unused spare ids.")
     TOO_MANY_EPOCHS = outcome(
         139,
-        "TOO_MANY_EPOCHS",
         "The network has reached the maximum number of validator set changes that a receipt "
         "can prove.",
     )
 
-    BAD_VOTE_KEY = outcome(140, "BAD_VOTE_KEY", "A vote key is not a valid Ed25519 public key.")
+    BAD_VOTE_KEY = outcome(140, "A vote key is not a valid Ed25519 public key.")
     BAD_CHECKPOINT_KEY = outcome(
         141,
-        "BAD_CHECKPOINT_KEY",
         "A checkpoint key is missing, belongs to another validator, or has an invalid proof "
         "of possession.",
     )
 
     STALE = outcome(
         150,
-        "STALE",
         "A value that this change replaces was modified after the change was prepared. "
         "Prepare the change again.",
     )
-    UNKNOWN_HOLDER = outcome(
-        151, "UNKNOWN_HOLDER", "The account that would receive the role or tier does not exist."
-    )
-    UNKNOWN_ROLE = outcome(152, "UNKNOWN_ROLE", "The role does not exist on this ledger.")
+    UNKNOWN_HOLDER = outcome(151, "The account that would receive the role or tier does not exist.")
+    UNKNOWN_ROLE = outcome(152, "The role does not exist on this ledger.")
     UNKNOWN_RULE = outcome(
-        153,
-        "UNKNOWN_RULE",
-        "This ledger does not support the AML rule, or the limit is not valid for it.",
+        153, "This ledger does not support the AML rule, or the limit is not valid for it."
     )
-    ASSET_EXISTS = outcome(154, "ASSET_EXISTS", "The asset already exists.")
+    ASSET_EXISTS = outcome(154, "The asset already exists.")
     MISSING_LIMITS = outcome(
         155,
-        "MISSING_LIMITS",
         "A new asset needs limits for rules R01 and R04 in at least one tier. Without them, "
         "every payment in it would be rejected.",
     )
-    TOO_MANY_ASSETS = outcome(
-        156, "TOO_MANY_ASSETS", "The change would exceed the maximum of 64 assets."
-    )
-    TOO_MANY_LIMITS = outcome(
-        157, "TOO_MANY_LIMITS", "The change would exceed the maximum of 1,000 AML limits."
-    )
+    TOO_MANY_ASSETS = outcome(156, "The change would exceed the maximum of 64 assets.")
+    TOO_MANY_LIMITS = outcome(157, "The change would exceed the maximum of 1,000 AML limits.")
     GOVERNOR_ACTIVE = outcome(
         158,
-        "GOVERNOR_ACTIVE",
         "The successor cannot take over until the governor has been inactive for the "
         "configured period.",
     )
 
     DENIED = outcome(
         160,
-        "DENIED",
         "The payer's bank denied the held payment. The reserved funds were returned to the payer.",
     )
     CANCELLED = outcome(
-        161,
-        "CANCELLED",
-        "The payer cancelled the held payment. The reserved funds were returned to the payer.",
+        161, "The payer cancelled the held payment. The reserved funds were returned to the payer."
     )
     NOT_WAITING = outcome(
         162,
-        "NOT_WAITING",
         "This bank has no such held payment. It may have been resolved, have expired, or have "
         "been held only in this same block.",
     )
     KEYS_REPLACED = outcome(
         163,
-        "KEYS_REPLACED",
         "The payer's keys were replaced while the payment was held, so it is no longer "
         "authorized. The reserved funds were returned to the payer.",
     )
-    TOO_MANY_WAITING = outcome(
-        164, "TOO_MANY_WAITING", "The account already has the maximum of 1,000 held payments."
-    )
+    TOO_MANY_WAITING = outcome(164, "The account already has the maximum of 1,000 held payments.")
     NOBODY_DECIDED = outcome(
-        165,
-        "NOBODY_DECIDED",
-        "Nobody let the payment go before its deadline; its money is free again.",
+        165, "Nobody let the payment go before its deadline; its money is free again."
     )
     OWN_PAYMENT = outcome(
         166,
-        "OWN_PAYMENT",
         "A payment cannot be released by the account or key that signed it. Another reviewer "
         "must release it.",
     )
     SECOND_PERSON = outcome(
         167,
-        "SECOND_PERSON",
         "This payment requires dual approval, and this account or key has already approved "
         "it. A second reviewer must release it.",
     )
     NOT_APPROVED = outcome(
-        168, "NOT_APPROVED", "The account is not the approved service for this type of attestation."
+        168, "The account is not the approved service for this type of attestation."
     )
 
     A_PERSON_DECIDES = outcome(
         169,
-        "A_PERSON_DECIDES",
         "The payment is held for manual review by the payer's bank. Its funds are reserved in "
         "the meantime.",
     )
     PAYMENT_DIFFERS = outcome(
-        170,
-        "PAYMENT_DIFFERS",
-        "The payee, asset or amount in the decision does not match the held payment.",
+        170, "The payee, asset or amount in the decision does not match the held payment."
     )
 
     # Level 4 and later. Number 200 is never assigned: the published vectors use it as an example of
     # an unknown reason.
     DECLINED = outcome(
-        201, "DECLINED", "The payment was declined and no money moved. Contact the payer's bank."
+        201, "The payment was declined and no money moved. Contact the payer's bank."
     )
-    LIMIT_EXCEEDED = outcome(
-        202, "LIMIT_EXCEEDED", "The payment exceeds a limit of the paying account or its owner."
-    )
+    LIMIT_EXCEEDED = outcome(202, "The payment exceeds a limit of the paying account or its owner.")
     ENDORSEMENT_MISSING = outcome(
         203,
-        "ENDORSEMENT_MISSING",
         "This transaction requires a second person, with a different account and different keys, "
         "to endorse it first.",
     )
     ALREADY_LINKED = outcome(
-        204,
-        "ALREADY_LINKED",
-        "The account already belongs to another customer, and cannot be moved.",
+        204, "The account already belongs to another customer, and cannot be moved."
     )
     TOO_MANY_ACCOUNTS = outcome(
-        205, "TOO_MANY_ACCOUNTS", "The customer would have more than the maximum of 32 accounts."
+        205, "The customer would have more than the maximum of 32 accounts."
     )
-    NO_CUSTOMER = outcome(206, "NO_CUSTOMER", "The account is not linked to a customer.")
+    NO_CUSTOMER = outcome(206, "The account is not linked to a customer.")
     NO_RESTRICTION = outcome(
         207,
-        "NO_RESTRICTION",
         "The account has no restriction with this reference that the sender can lift or seize "
         "under.",
     )
     TOO_MANY_RESTRICTIONS = outcome(
-        208,
-        "TOO_MANY_RESTRICTIONS",
-        "The account or customer already has the maximum of 16 restrictions from this sender.",
+        208, "The account or customer already has the maximum of 16 restrictions from this sender."
     )
     NOT_A_BLOCKED_ACCOUNT = outcome(
         209,
-        "NOT_A_BLOCKED_ACCOUNT",
         "A bank can seize money only into one of its own accounts whose debits are stopped, and "
         "that belongs to no customer.",
     )
     UNDER_ORDER = outcome(
         210,
-        "UNDER_ORDER",
         "The money is subject to an order of the freeze authority, which the bank cannot override.",
     )
     AWAITING_CAPTURE = outcome(
         220,
-        "AWAITING_CAPTURE",
         "The payment is authorized. Its funds are reserved until it is captured, is voided or "
         "expires.",
     )
     AWAITING_COUNTERPARTY = outcome(
         221,
-        "AWAITING_COUNTERPARTY",
         "This side of the deal is committed. Its funds are reserved until the counterparty "
         "commits.",
     )
     VOIDED = outcome(
-        222,
-        "VOIDED",
-        "The authorization was voided. The reserved funds were returned to the payer.",
+        222, "The authorization was voided. The reserved funds were returned to the payer."
     )
     AUTHORIZATION_EXPIRED = outcome(
-        223,
-        "AUTHORIZATION_EXPIRED",
-        "The authorization expired before it was captured, and can no longer be captured.",
+        223, "The authorization expired before it was captured, and can no longer be captured."
     )
     UNMATCHED = outcome(
         224,
-        "UNMATCHED",
         "The counterparty did not commit before the deal's deadline. The reserved funds were "
         "returned.",
     )
     NOT_PENDING = outcome(
-        225,
-        "NOT_PENDING",
-        "There is no such pending payment that this account can act on in this way.",
+        225, "There is no such pending payment that this account can act on in this way."
     )
     ALREADY_CAPTURED = outcome(
-        226,
-        "ALREADY_CAPTURED",
-        "The authorization has already been captured. It can be captured only once.",
+        226, "The authorization has already been captured. It can be captured only once."
     )
-    CAPTURE_TOO_LARGE = outcome(
-        227, "CAPTURE_TOO_LARGE", "The amount exceeds the authorized amount."
-    )
+    CAPTURE_TOO_LARGE = outcome(227, "The amount exceeds the authorized amount.")
     NOT_CANCELLABLE = outcome(
-        228,
-        "NOT_CANCELLABLE",
-        "The payer cannot cancel an authorization. The payee or the payer's bank can void it.",
+        228, "The payer cannot cancel an authorization. The payee or the payer's bank can void it."
     )
     TERMS_DIFFER = outcome(
-        229,
-        "TERMS_DIFFER",
-        "The counterparty committed to this deal with different legs or a different deadline.",
+        229, "The counterparty committed to this deal with different legs or a different deadline."
     )
-    ALREADY_COMMITTED = outcome(
-        230, "ALREADY_COMMITTED", "This account has already committed to this deal."
-    )
-    DEAL_SETTLED = outcome(231, "DEAL_SETTLED", "This deal has already settled.")
+    ALREADY_COMMITTED = outcome(230, "This account has already committed to this deal.")
+    DEAL_SETTLED = outcome(231, "This deal has already settled.")
     QUEUES_NOT_ENABLED = outcome(
-        232,
-        "QUEUES_NOT_ENABLED",
-        "The network's protocol level does not support queued or timed payments yet.",
+        232, "The network's protocol level does not support queued or timed payments yet."
     )
     REVOKED = outcome(
         240,
-        "REVOKED",
         "The payer's bank removed the payment from its queue, or replaced the keys that signed it. "
         "No money moved.",
     )
-    NOT_FUNDED = outcome(
-        241, "NOT_FUNDED", "The payment was still queued at its deadline. No money moved."
-    )
+    NOT_FUNDED = outcome(241, "The payment was still queued at its deadline. No money moved.")
     QUEUE_FULL = outcome(
         242,
-        "QUEUE_FULL",
         "The bank's queue is full (1,000 payments per asset from at most 4 accounts, or 4,000 in "
         "all assets). Add funds or cancel queued payments, then pay again with a new id.",
     )
     AFTER_CUSTOMER_CUTOFF = outcome(
         243,
-        "AFTER_CUSTOMER_CUTOFF",
         "The customer cut-off of the business day has passed. Pay again on the next business day.",
     )
     AFTER_INTERBANK_CUTOFF = outcome(
         244,
-        "AFTER_INTERBANK_CUTOFF",
         "The interbank cut-off of the business day has passed. Pay again on the next business day.",
     )
     BUSINESS_DAY_CLOSED = outcome(
         245,
-        "BUSINESS_DAY_CLOSED",
         "No business day is open for this asset. Pay again after the opening, or give an earliest "
         "time within a business day.",
     )
     UNSETTLED_AT_CLOSE = outcome(
-        246,
-        "UNSETTLED_AT_CLOSE",
-        "The payment was still queued when the business day closed. No money moved.",
+        246, "The payment was still queued when the business day closed. No money moved."
     )
     CALENDAR_CONFLICT = outcome(
         247,
-        "CALENDAR_CONFLICT",
         "The change conflicts with the asset's calendar. A day that is open can only be extended, "
         "a day that has closed cannot be changed, and days cannot overlap or last more than 14 "
         "days.",
     )
     AWAITING_EARLIEST_TIME = outcome(
-        248, "AWAITING_EARLIEST_TIME", "The payment is queued until its earliest settlement time."
+        248, "The payment is queued until its earliest settlement time."
     )
     BEHIND_IN_QUEUE = outcome(
-        249,
-        "BEHIND_IN_QUEUE",
-        "The payment is queued behind an urgent or high-priority payment of the same account.",
+        249, "The payment is queued behind an urgent or high-priority payment of the same account."
     )
     NOT_A_SETTLEMENT_ACCOUNT = outcome(
         250,
-        "NOT_A_SETTLEMENT_ACCOUNT",
         "Only a bank's root account or settlement account can send a payment with an earliest time.",
     )
     SEIZURE_OVER_LIMIT = outcome(
-        260,
-        "SEIZURE_OVER_LIMIT",
-        "The seizure exceeds a limit that the network sets for the receiving account.",
+        260, "The seizure exceeds a limit that the network sets for the receiving account."
     )
     BLOCKED_BY_QUEUE = outcome(
-        270, "BLOCKED_BY_QUEUE", "The paying account has an urgent or high payment queued ahead."
+        270, "The paying account has an urgent or high payment queued ahead."
     )
     TOO_MANY_COUNTERS = outcome(
         280,
-        "TOO_MANY_COUNTERS",
         "The accounts have too many running totals for one link. Link fewer accounts at a time.",
     )
 

@@ -8,18 +8,17 @@ from typing import Self
 @dataclass(frozen=True, slots=True)
 class _Reason:
     number: int
-    code: str
     on_ledger: bool
     retryable: bool
     sentence: str
 
 
-def refusal(number: int, code: str, sentence: str, retryable: bool = False) -> _Reason:
-    return _Reason(number, code, False, retryable, sentence)
+def refusal(number: int, sentence: str, retryable: bool = False) -> _Reason:
+    return _Reason(number, False, retryable, sentence)
 
 
-def outcome(number: int, code: str, sentence: str) -> _Reason:
-    return _Reason(number, code, True, False, sentence)
+def outcome(number: int, sentence: str) -> _Reason:
+    return _Reason(number, True, False, sentence)
 
 
 class ReasonFields(Enum):
@@ -35,7 +34,7 @@ class ReasonFields(Enum):
     @property
     def code(self) -> str:
         """The stable code, such as "INSUFFICIENT_FUNDS"."""
-        return self._value_.code
+        return self._name_
 
     @property
     def on_ledger(self) -> bool:
@@ -58,8 +57,6 @@ class ReasonFields(Enum):
         later = object.__new__(cls)
         later._name_ = f"REASON_{number}"
         later._value_ = outcome(
-            number,
-            later._name_,
-            "This release does not know the reason; a newer one says it in words.",
+            number, "This release does not know the reason; a newer one says it in words."
         )
         return later
