@@ -71,6 +71,7 @@ def run(
     """
     from tallystick.services.books.config import load_config
     from tallystick.services.books.processes import run_books
+    from tallystick.services.iso.message_source import GatewayMessages
 
     def ready(address: str) -> None:
         document: dict[str, object] = {"name": settings.name, "address": address}
@@ -78,7 +79,7 @@ def run(
 
     try:
         settings = load_config(config)
-        code = run_books(settings, config, follow, ready)
+        code = run_books(settings, config, follow, ready, GatewayMessages())
     except (OSError, OperationalError) as error:
         fail(as_json, error_text(error))
     raise typer.Exit(code)

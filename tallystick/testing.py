@@ -346,9 +346,11 @@ class RunningNetwork:
         `books` extra.
         """
         from tallystick.services.books.embedded import start_books
+        from tallystick.services.iso.message_source import GatewayMessages
 
         if self._books is None:
-            self._books = self._wait(start_books(self.folder / "books" / "books.toml"))
+            source = self.folder / "books" / "books.toml"
+            self._books = self._wait(start_books(source, GatewayMessages()))
 
     def start(self) -> None:
         """Start all validators and wait until they have committed their first block."""

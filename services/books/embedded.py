@@ -18,6 +18,7 @@ from tallystick.services.books.config import load_config
 from tallystick.services.books.database import Database
 from tallystick.services.books.historical_proofs.worker import run_proof_jobs
 from tallystick.services.books.http_server import BooksServer, build_books_server
+from tallystick.services.books.payment_messages import MessageSource
 from tallystick.services.books.processes import open_books
 from tallystick.services.books.read_snapshot import AGAIN_S
 from tallystick.services.books.sync.block_follower import follow
@@ -55,11 +56,11 @@ class RunningBooks:
         await self.database.close()
 
 
-async def start_books(source: Path) -> RunningBooks:
+async def start_books(source: Path, messages: MessageSource | None = None) -> RunningBooks:
     """Start the books service configured by the books.toml file at `source`."""
     config = load_config(source)
     database, stopping = open_books(config, source), asyncio.Event()
-    server = await build_books_server(config, source, database)
+    server = await build_books_server(config, source, database, messages)
     await server.start()
     following = in_background(follow(config, database, stopping), "books")
     proving = in_background(run_proof_jobs(source, database), "proofs of the past")

@@ -43,6 +43,7 @@ from tallystick.services.books.database import Database, write_when_reachable
 from tallystick.services.books.ethereum.rpc_route import ETHEREUM, ethereum_handlers
 from tallystick.services.books.key_reconciliation import check_at_startup, prepare
 from tallystick.services.books.node_limits import UsageReader
+from tallystick.services.books.payment_messages import MessageSource
 from tallystick.services.books.projection.table_generations import initialize_books
 from tallystick.services.books.read_snapshot import Books
 from tallystick.services.books.shard import adopt_shard
@@ -95,7 +96,9 @@ class BooksServer:
         self.vault.close()
 
 
-async def build_books_server(config: BooksConfig, source: Path, database: Database) -> BooksServer:
+async def build_books_server(
+    config: BooksConfig, source: Path, database: Database, messages: MessageSource | None = None
+) -> BooksServer:
     """Build the server from the configuration loaded from `source`.
 
     Raises `OperationalError` naming any file that cannot be used.
@@ -120,7 +123,7 @@ async def build_books_server(config: BooksConfig, source: Path, database: Databa
     memory = open_query_cache(
         config.cache, config.cache_mb, source.parent, secret, genesis, registry
     )
-    books = Books(database, genesis, memory, vault, network)
+    books = Books(database, genesis, memory, vault, network, messages)
     limited = {route.name for route in (*ROUTES, ETHEREUM)} | {"page"}
     limits = limits_of(config, source.parent, chain, limited, registry)
     front = MiddlewareParts(

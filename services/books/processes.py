@@ -31,6 +31,7 @@ from tallystick.services.books.config import BooksConfig, database_url
 from tallystick.services.books.database import Database, open_database
 from tallystick.services.books.historical_proofs.jobs import add_proof_job
 from tallystick.services.books.historical_proofs.worker import run_proof_jobs
+from tallystick.services.books.payment_messages import MessageSource
 from tallystick.services.books.read_snapshot import Books
 from tallystick.services.books.statement_proofs import past_heights
 from tallystick.services.books.time_zones import zone_of
@@ -56,7 +57,13 @@ def open_books(config: BooksConfig, source: Path) -> Database:
     return open_database(database_url(config, source.parent.resolve()), config.replica)
 
 
-def run_books(config: BooksConfig, source: Path, follow: bool, ready: Callable[[str], None]) -> int:
+def run_books(
+    config: BooksConfig,
+    source: Path,
+    follow: bool,
+    ready: Callable[[str], None],
+    messages: MessageSource | None = None,
+) -> int:
     """Run the server until SIGTERM and return the exit code. Also run a follower if `follow` is
     true.
     """
@@ -66,7 +73,7 @@ def run_books(config: BooksConfig, source: Path, follow: bool, ready: Callable[[
 
     async def build() -> Supervisor:
         database = open_books(config, source)
-        server = await build_books_server(config, source, database)
+        server = await build_books_server(config, source, database, messages)
         follower = FollowerProcess(source)
         parts = [Component("database", no_op, database.close)]
         if follow:

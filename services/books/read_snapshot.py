@@ -19,6 +19,7 @@ from tallystick.network.wire.genesis import Genesis
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.cache.local_cache import QueryCache
 from tallystick.services.books.database import Database
+from tallystick.services.books.payment_messages import MessageSource
 from tallystick.services.books.shard import Shard, shard_of
 from tallystick.services.books.tables import FORMAT, GENERATIONS, Tables, tables_of
 from tallystick.services.books.view_models import AsOf
@@ -65,6 +66,8 @@ class ReadSnapshot:
     """The banks that the database is limited to, or None if it has all."""
     network: NetworkFile | None = None
     """The network file, from which a shard names the instance that has another bank."""
+    messages: MessageSource | None = None
+    """Reads the ISO 20022 gateway's messages. If None, results include none."""
 
 
 class Books:
@@ -77,7 +80,9 @@ class Books:
         memory: QueryCache | None = None,
         vault: Vault | None = None,
         network: NetworkFile | None = None,
+        messages: MessageSource | None = None,
     ) -> None:
+        self.messages = messages
         self.network = network
         self._shard: tuple[int, Shard] | None = None
         """The last generation that was read and its banks, once it has a block."""
@@ -165,6 +170,7 @@ class Books:
             vault=self.vault,
             shard=shard,
             network=self.network,
+            messages=self.messages,
         )
 
     def _shard_of(self, connection: Connection, generation: int, height: int) -> Shard:

@@ -12,6 +12,7 @@ from typing import Any, Final
 from sqlalchemy import (
     Connection,
     Select,
+    and_,
     case,
     cast,
     func,
@@ -28,6 +29,7 @@ from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.reason_codes import BY_NUMBER
 from tallystick.network.wire.transactions.codec import KIND_OF
 from tallystick.services.books.cursor import INDEX_BITS
+from tallystick.services.books.markers import marker_condition
 from tallystick.services.books.tables import Tables
 
 ANALYST: Final = "analyst"
@@ -144,6 +146,7 @@ def _payments(tables: Tables, words: _DialectFunctions) -> Select[Any]:
             words.hexed(payments.c.id).label("id"),
             words.hexed(payments.c.request).label("request"),
             payments.c.leg,
+            marker_condition(payments).label("is_marker"),
         )
         .join_from(payments, blocks, blocks.c.height == _height(payments.c.position))
         .join(payer, payer.c.number == payments.c.payer)
@@ -161,7 +164,10 @@ def _entries(tables: Tables, words: _DialectFunctions) -> Select[Any]:
         tables.assets,
         tables.blocks,
     )
-    other = accounts.alias("other")
+    other, payments = accounts.alias("other"), tables.payments
+    its_marker = select(payments.c.position).where(
+        payments.c.position == entries.c.position, marker_condition(payments)
+    )
     return (
         select(
             words.hexed(accounts.c.account).label("account"),
@@ -174,6 +180,7 @@ def _entries(tables: Tables, words: _DialectFunctions) -> Select[Any]:
             entries.c.balance_minor,
             assets.c.exponent,
             entries.c.side.bitwise_rshift(1).label("leg"),
+            and_(entries.c.amount_minor == 0, its_marker.exists()).label("is_marker"),
         )
         .join_from(accounts, entries, entries.c.account == accounts.c.number)
         .join(assets, assets.c.number == entries.c.asset)

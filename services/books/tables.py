@@ -187,7 +187,7 @@ class Tables:
     settled).
 
     `lowest_minor` is the lowest net position (received minus sent) since the interval began.
-    `timed` counts the payments that had a settlement deadline and met it.
+    `timed` counts the time-specific obligations among the payments. Markers are not counted.
     """
     holdings: Table
     """Each bank's total balance per asset at the end of every 15-minute interval in which it

@@ -13,7 +13,9 @@ from tallystick.network.proofs.receipts import Finding, Status
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import ALL_KIND_NAMES
 from tallystick.services.books.cursor import Place
+from tallystick.services.books.payment_messages import PaymentMessage
 from tallystick.services.books.unknown_entries import EntryStatus
+from tallystick.wallet.core.marker_transactions import rejection_code
 
 T = TypeVar("T")
 
@@ -63,8 +65,30 @@ class LegDetail:
         return found | {"side": "payer", "reserved_change_minor": str(paid_minor - moved_minor)}
 
 
+class _GatewayDetails:
+    """The properties that lines and payments derive from a marker's note or from their message."""
+
+    __slots__ = ()
+    is_marker: bool
+    reason: RejectReason | None
+    request: bytes | None
+    reference: str | None
+    message: PaymentMessage | None
+
+    @property
+    def gateway_reason(self) -> str | None:
+        """For a rejection marker, the ISO 20022 code with which the payment was rejected."""
+        has_id = self.is_marker and self.reason is RejectReason.SAME_ACCOUNT
+        return rejection_code(self.request) if has_id else None
+
+    @property
+    def label(self) -> str | None:
+        """The text by which people know the payment: its reference or its end-to-end id."""
+        return self.reference or (None if self.message is None else self.message.label)
+
+
 @dataclass(frozen=True, slots=True)
-class Line:
+class Line(_GatewayDetails):
     """One line of an account's history: a payment from that account's point of view."""
 
     place: Place
@@ -99,6 +123,10 @@ class Line:
     """The findings of limit rows and restrictions. The first leg has those of the whole payment."""
     detail: LegDetail | None = None
     """None for a plain payment or an issuance."""
+    is_marker: bool = False
+    """Whether this is a marker of the ISO 20022 gateway (see `markers`), and not a payment."""
+    message: PaymentMessage | None = None
+    """Set only where it was requested (`message_details.with_messages`)."""
 
     @property
     def paid_minor(self) -> int:
@@ -113,7 +141,7 @@ class Line:
 
 
 @dataclass(frozen=True, slots=True)
-class KnownPayment:
+class KnownPayment(_GatewayDetails):
     """The recorded outcome of one transaction of any kind, or of one of its legs."""
 
     place: Place
@@ -142,6 +170,10 @@ class KnownPayment:
     """The findings of limit rows and restrictions. The first leg has those of the whole payment."""
     leg: int = 0
     """The index in the instruction's legs. The payee, asset and amount are those of this leg."""
+    is_marker: bool = False
+    """Whether this is a marker of the ISO 20022 gateway (see `markers`), and not a payment."""
+    message: PaymentMessage | None = None
+    """Set only where it was requested (`message_details.with_messages`)."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -182,6 +182,11 @@ class Viewer:
         return None if self.accounts else self.participant
 
     @property
+    def staff_bank(self) -> int | None:
+        """The bank whose ISO 20022 messages the viewer may read. A supervisor may read none."""
+        return None if self.everything else self.bank
+
+    @property
     def is_customer(self) -> bool:
         """Whether the viewer is restricted to specific accounts."""
         return bool(self.accounts) and not self.everything

@@ -16,6 +16,7 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Issue, Seize
 from tallystick.network.wire.transactions.codec import NUMBER_OF
 from tallystick.services.books.cursor import INDEX_BITS, last_position_in
+from tallystick.services.books.markers import marker_condition
 from tallystick.services.books.queries.active_limits import limits_by_height
 from tallystick.services.books.queries.periods import height_in
 from tallystick.services.books.read_snapshot import Books, ReadSnapshot
@@ -40,7 +41,7 @@ _UNAUTHORISED_REASONS: Final = [reason.number for reason in UNAUTHORISED]
 attacker cannot alter another account's history.
 """
 _SELF_TRANSFER: Final = RejectReason.SAME_ACCOUNT.number
-"""The ISO 20022 gateway records decisions as self-transfers. They are not attempts to pay."""
+"""A transfer to the payer's own account is not an attempt to pay."""
 _NO_ASSET: Final = RejectReason.UNKNOWN_ASSET.number
 """Payments in an unknown asset stay excluded even if the asset is created later. Otherwise a replay
 would see more payments than the live service did.
@@ -93,6 +94,7 @@ def payments_after(look: ReadSnapshot, position: int, payments_max: int) -> Paym
             rows.position <= newest,
             rows.kind.not_in(_NOT_BY_PAYER),
             is_known(payments),
+            ~marker_condition(payments),
             rows.reason.not_in([*_UNAUTHORISED_REASONS, _NO_ASSET, _SELF_TRANSFER]),
             payer.c.participant.is_not(None),
             assets.c.exponent.is_not(None),

@@ -65,7 +65,7 @@ class StoredMessages:
         return {
             own[row.key]: (message, 1)
             for row, message in zip(rows, messages, strict=True)
-            if message is not None and _amount(message) == _amount_of(own[row.key])
+            if message is not None and instructed_amount(message) == _amount_of(own[row.key])
         }
 
     def _shared(
@@ -124,7 +124,7 @@ def _amount_of(paid: ReportedPayment) -> Amount:
     return Amount(paid.asset, paid.amount_minor)
 
 
-def _amount(message: Message) -> Amount | None:
+def instructed_amount(message: Message) -> Amount | None:
     """Return the amount that a payment message instructs, or None for any other message.
 
     A manual payment with the same id may have had a different amount.

@@ -95,6 +95,10 @@ class Entry(msgspec.Struct, frozen=True):
         str | None,
         Meta(description="The ledger position of the payment that this payment refunds."),
     ] = None
+    is_marker: Annotated[
+        bool | UnsetType,
+        Meta(description="True for a marker of the ISO 20022 gateway; absent for a payment."),
+    ] = UNSET
     kind: Annotated[
         str | UnsetType,
         Meta(description="instruction, seize or redeem; absent for a plain payment."),

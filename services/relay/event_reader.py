@@ -20,6 +20,7 @@ from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.reason_codes import BY_NUMBER
 from tallystick.services.books import view_models
 from tallystick.services.books.cursor import INDEX_MAX, Place, last_position_in, place_at
+from tallystick.services.books.markers import is_marker_row
 from tallystick.services.books.queries.index_ranges import (
     PAYEE,
     PAYER,
@@ -173,6 +174,8 @@ def _events(look: ReadSnapshot, wanted: EventFilter, rows: Sequence[Any]) -> lis
                 request=paid.hex() if paid else None,
                 refunds=str(refunded) if refunded else None,
             )
+            if is_marker_row(kind, row.payer, row.payee, request):
+                entry = replace(entry, is_marker=True)
         if kind in DETAILED and not is_unknown:
             detail = view_models.LegDetail(kind, leg // 2, leg % 2 == PAYER)
             entry = replace(entry, **detail.fields(moved, -amount * (number == Status.SETTLED)))

@@ -4,9 +4,10 @@ incoming payments.
 
 import asyncio
 import sys
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import aclosing
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Literal
 
@@ -38,6 +39,9 @@ PROOFS_S = 2.0
 LAG_S = 10
 """Lag of the books service above which a warning is printed. Normal lag is at most one second."""
 
+PAGE_ENTRIES = 200
+"""Number of entries requested at a time to replace the markers that were left out."""
+
 TOTALS = ("asset", "opening", "came_in", "went_out", "closing", "payments")
 
 Since = Annotated[
@@ -66,7 +70,10 @@ def history(
     ] = None,
     payment_id: Annotated[
         str | None,
-        typer.Option("--id", help="Show only the payment with this id (hex, UETR or reference)."),
+        typer.Option(
+            "--id",
+            help="Show only the payment with this id (hex, UETR, end-to-end id or reference).",
+        ),
     ] = None,
     status: Annotated[
         str | None, typer.Option("--status", help="Filter by status: settled, rejected or expired.")
@@ -77,12 +84,13 @@ def history(
     """List an account's payments, newest first.
 
     Shows the balance after each payment, and the reason if a payment did not settle. An amount in
-    parentheses belongs to a payment that moved no money.
+    parentheses belongs to a payment that moved no money. The ISO 20022 gateway's markers are listed
+    only with --json.
     """
 
     async def call(wallet: "Wallet") -> "list[Entry]":
-        entries = await wallet.history(
-            limit=limit,
+        read_page = partial(
+            wallet.history,
             asset=asset,
             since=since,
             until=until,
@@ -90,6 +98,10 @@ def history(
             id=payment_id,
             status=status,
         )
+        if json:
+            entries = await read_page(limit=limit)
+        else:
+            entries = await _read_without_markers(read_page, limit, payment_id is not None)
         _tell_lag(wallet)
         return entries
 
@@ -178,6 +190,37 @@ def statement(
             show_table(columns, [tuple(each.values()) for each in totals])
 
 
+async def _read_without_markers(
+    read_page: "Callable[..., Awaitable[list[Entry]]]", limit: int, keeps_rejections: bool
+) -> "list[Entry]":
+    """Return the newest `limit` entries that are not markers.
+
+    With `keeps_rejections`, include the markers that record a payment's rejection by the gateway.
+    """
+    page = await read_page(limit=limit)
+    entries, is_full = [], len(page) >= limit
+    while True:
+        entries += [
+            entry
+            for entry in page
+            if not entry.is_marker or (keeps_rejections and _gateway_reason(entry))
+        ]
+        if len(entries) >= limit or not is_full:
+            break
+        page = await read_page(limit=PAGE_ENTRIES, before=page[-1].place)
+        is_full = len(page) >= PAGE_ENTRIES
+    last_place = entries[limit - 1].place if len(entries) > limit else None
+    return entries[:limit] + [entry for entry in entries[limit:] if entry.place == last_place]
+
+
+def _gateway_reason(entry: "Entry") -> str | None:
+    """Return the ISO 20022 reason code if the entry records a rejection by the gateway."""
+    from tallystick.wallet.core.marker_transactions import rejection_code
+
+    has_id = entry.is_marker and entry.reason == "SAME_ACCOUNT"
+    return rejection_code(entry.request) if has_id else None
+
+
 def _tell_lag(wallet: "Wallet") -> None:
     """Warn on standard error that recent payments may be missing if the books service (the indexer)
     is behind the ledger.
@@ -241,20 +284,26 @@ def _show(entries: "Sequence[Entry]") -> None:
     if not entries:
         typer.echo("no payments", err=True)
         return
-    rows = [
-        (
-            moment(each.time_ms)[:16],
-            each.moved if each.moved or each.status == "settled" else f"({each.amount})",
-            each.asset,
-            each.balance,
-            _whom(each),
-            _note(each),
-        )
-        for each in entries
-    ]
+    rows = list(map(_history_row, entries))
     show_table(("time (UTC)", "amount", "asset", "balance", "with", ""), rows)
-    for advice in _current_advice(entries):
+    for advice in _current_advice([entry for entry in entries if not entry.is_marker]):
         typer.echo(f"hint:  {escape_controls(advice)}", err=True)
+
+
+def _history_row(entry: "Entry") -> tuple[object, ...]:
+    time = moment(entry.time_ms)[:16]
+    if entry.is_marker:
+        return time, "", "", "", "", f"rejected by the gateway {_gateway_reason(entry)}"
+    amount = entry.moved if entry.moved or entry.status == "settled" else f"({entry.amount})"
+    return time, amount, entry.asset, entry.balance, _whom(entry), _note(entry)
+
+
+def _uetr_label(entry: "Entry") -> str:
+    """Return the abbreviated UETR of a payment whose id was derived from one, or else ""."""
+    from tallystick.network.proofs.uetr_ids import parse_uetr_id
+
+    parsed = parse_uetr_id(entry.id)
+    return "" if parsed is None else f"UETR {parsed.uetr[:8]}…"
 
 
 def _current_advice(entries: "Sequence[Entry]") -> list[str]:
@@ -289,12 +338,13 @@ def _note(entry: "Entry") -> str:
         why = f"{entry.status} {entry.reason or ''}".strip()
         if entry.status in ("rejected", "expired") and entry.moved > 0:
             why += ", reserved funds returned"
-        return f"{why}: {entry.reference}" if entry.reference else why
+        label = entry.reference or _uetr_label(entry)
+        return f"{why}: {label}" if label else why
     if entry.kind == "seize":
         return "seized"
     if entry.side == "payer" and entry.moved > 0:
         return f"{entry.amount} captured, the rest returned"
-    name = entry.reference or entry.order or f"id {entry.id.hex()[:8]}…"
+    name = entry.reference or entry.order or _uetr_label(entry) or f"id {entry.id.hex()[:8]}…"
     name = f"refund of {entry.refunds}" if entry.refunds else name
     if entry.amount and not entry.moved:
         return f"{entry.amount} paid from reserved funds: {name}"
@@ -328,6 +378,8 @@ def watch(
             )
         async with aclosing(wallet.books.events(wallet.account, after)) as events:
             async for each in events:
+                if each.is_marker and not json:
+                    continue
                 typer.echo(line_of(each, json))
                 sys.stdout.flush()
                 if getattr(sys.stdout, "lost", None) is not None:
@@ -367,4 +419,5 @@ def document_of(entry: "Entry") -> dict[str, Any]:
         "request": entry.request.hex() or None,
         "refunds": entry.refunds or None,
         **({"kind": entry.kind, "leg": entry.leg, "side": entry.side} if entry.kind else {}),
+        **({"is_marker": True} if entry.is_marker else {}),
     }

@@ -9,10 +9,13 @@ them gets it. Its `payload_root` is a note that records why the id was used.
 from typing import Final
 
 from tallystick.network.proofs.payment_details import uetr_of
+from tallystick.network.proofs.payment_refs import is_marker
 from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.transactions import Transaction, Transfer
 from tallystick.wallet.core.tx_builder import Terms, envelope_of
 
+REJECTION_PREFIX: Final = b"refused:"
+"""The start of the note of a marker that records a rejection. The reason code follows."""
 RETURN_PREFIX: Final = b"pacs.004".ljust(16, b"\0")
 """The first 16 bytes of the id of an ISO 20022 return. The remaining 16 are the original payment's
 UETR.
@@ -25,6 +28,13 @@ def return_id_of(id_: bytes) -> PaymentId | None:
     if uetr_of(id_) is None and not id_.startswith(_BANK_TRANSFER_PREFIX):
         return None
     return PaymentId(RETURN_PREFIX + id_[16:])
+
+
+def rejection_code(note: bytes | None) -> str | None:
+    """Return the ISO 20022 reason code in a marker's note, or None if it records no rejection."""
+    if note is None or not note.startswith(REJECTION_PREFIX):
+        return None
+    return note.removeprefix(REJECTION_PREFIX)[:4].rstrip(b"\0").decode(errors="replace") or None
 
 
 def marker(
@@ -45,5 +55,4 @@ def marker(
 
 def note_of(transaction: Transaction) -> bytes:
     """Return the note of a marker, or empty bytes for any other transaction."""
-    is_marker = isinstance(transaction, Transfer) and transaction.creditor == transaction.account
-    return transaction.payload_root if is_marker else b""
+    return transaction.payload_root if is_marker(transaction) else b""

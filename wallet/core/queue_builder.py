@@ -29,6 +29,8 @@ from tallystick.wallet.core.instruction_builder import PendingKey
 from tallystick.wallet.core.tx_builder import Terms, envelope_of, validated
 from tallystick.wallet.errors import own_errors
 
+QUEUED_FOR_MS: Final = 86_400_000
+"""How long a payment without a latest time can stay queued after it becomes due."""
 LEVEL: Final = 6
 """The protocol level that introduces queues and the business day."""
 

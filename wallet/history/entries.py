@@ -63,6 +63,7 @@ class LineAnswer(Struct, frozen=True):
     kind: Text = ""
     leg: Annotated[int, Meta(ge=0, lt=bounds.LEGS_MAX)] = 0
     side: Text = ""
+    is_marker: bool = False
 
 
 class AsOfAnswer(Struct, frozen=True):
@@ -214,12 +215,18 @@ class Entry:
     """If `kind` is set, whether the account is the leg's "payer" or its "payee"."""
     legs: tuple[Payment, ...] = field(default=(), compare=False)
     """All legs of a split, authorization or deal, if the entry was verified against its receipt."""
+    is_marker: bool = field(default=False, compare=False)
+    """Whether this is a marker of the ISO 20022 gateway. A marker is bookkeeping and not a payment:
+    it moves no money, and its counterparty, asset and amount are placeholders.
+    """
 
     __repr__ = readable
 
     def __str__(self) -> str:
         if self.status not in STATUSES:
             return f"entry {self.place} ({self.status}): upgrade tallystick to read it"
+        if self.is_marker:
+            return f"entry {self.place}: a marker of the ISO 20022 gateway, not a payment"
         verb = "from" if self.received else "to"
         alone = "redeemed" if self.kind == "redeem" else "issued"
         whom = alone if self.counterparty is None else f"{verb} {self.counterparty.hex()}"
@@ -301,6 +308,7 @@ def entry_of(line: LineAnswer, receipt: Receipt | None = None) -> Entry:
         kind=line.kind,
         leg=line.leg,
         side=line.side,
+        is_marker=line.is_marker,
     )
 
 

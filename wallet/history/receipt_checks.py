@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, Final
 from zoneinfo import ZoneInfo
 
 from tallystick.network.proofs.outcome_checks import ended_later
-from tallystick.network.proofs.payment_refs import named_by, refunded
+from tallystick.network.proofs.payment_refs import is_marker, named_by, refunded
 from tallystick.network.proofs.postings import own_legs, postings_of
 from tallystick.network.proofs.receipts import Cause, Receipt
 from tallystick.network.proofs.statement_file import totals_of
@@ -179,7 +179,7 @@ def _named(entry: Entry, signed: Transaction) -> Entry:
 
     The books service is trusted on whether the refunded payment belongs to this account.
     """
-    named = named_by(signed)
+    entry, named = replace(entry, is_marker=is_marker(signed)), named_by(signed)
     place = refunded(named)
     if place is None:
         return replace(entry, request=named, refunds="")

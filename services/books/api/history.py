@@ -2,6 +2,7 @@
 response is read from one database snapshot.
 """
 
+from dataclasses import replace
 from typing import Any, Final
 from urllib.parse import urlencode
 
@@ -24,6 +25,7 @@ from tallystick.services.books.api.query_parameters import (
     query_of,
 )
 from tallystick.services.books.cursor import Place, parse_place
+from tallystick.services.books.queries.message_details import with_messages
 from tallystick.services.books.queries.payments import payment_legs
 from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.visibility import Viewer
@@ -104,9 +106,13 @@ async def history(request: web.Request) -> web.Response:
 async def payments(request: web.Request) -> web.Response:
     """Return one page of matching payments among those that the caller may see."""
     wanted = parse_search_query(query_of(request, _SEARCHED), request.app[BOOKS].zone)
-    page = await ask(request, queries.payments, viewer_in(request), wanted)
-    found = [serializers.payment_document(each) for each in page.lines]
-    model = {"payments": found, **_cursors(page)}
+
+    def search(look: ReadSnapshot, viewer: Viewer) -> view_models.Page[view_models.KnownPayment]:
+        page = queries.payments(look, viewer, wanted)
+        return replace(page, lines=with_messages(look, viewer, page.lines))
+
+    page = await ask(request, search, viewer_in(request))
+    model = {"payments": list(map(_found_document, page.lines)), **_cursors(page)}
     return _with_next(request, etag_response(request, model, page.as_of), page, wanted)
 
 
@@ -128,11 +134,15 @@ async def _payment(request: web.Request, which: Place | tuple[bytes, bytes]) -> 
     def found(
         look: ReadSnapshot, viewer: Viewer
     ) -> tuple[tuple[view_models.KnownPayment, ...], view_models.AsOf]:
-        return payment_legs(look, viewer, which), look.as_of
+        return with_messages(look, viewer, payment_legs(look, viewer, which)), look.as_of
 
     legs, as_of = await ask(request, found, viewer_in(request))
-    document = serializers.payment_document(legs[0]) | serializers.legs_field(legs)
+    document = _found_document(legs[0]) | serializers.legs_field(legs)
     return etag_response(request, document, as_of)
+
+
+def _found_document(payment: view_models.KnownPayment) -> dict[str, Any]:
+    return serializers.payment_document(payment) | serializers.gateway_fields(payment)
 
 
 def _cursors(

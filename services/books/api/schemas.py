@@ -111,6 +111,10 @@ class _Outcome(Model):
     refund.
     """
     findings: list[Finding]
+    is_marker: Literal[True] | None = optional()
+    """Present only for a marker of the ISO 20022 gateway, which is bookkeeping and not a payment.
+    Its payee, asset and amount are placeholders.
+    """
 
 
 class Line(_Outcome):
@@ -159,7 +163,33 @@ class Payment(_Outcome):
     """For an instruction, the leg that this document describes."""
 
 
-class OnePayment(Payment):
+class PaymentMessage(Model):
+    """The ISO 20022 message that instructed a payment, without the parties' names and accounts."""
+
+    name: str
+    """The message definition, such as `pacs.008.001.08`."""
+    message_id: str | None
+    end_to_end_id: str | None
+    reference: str | None
+    """The first creditor reference, invoice number or remittance text."""
+    asset: str
+    exponent: int
+    amount_minor: Minor
+    """The instructed amount. For a payment that the gateway rejected, only this is real."""
+
+
+class FoundPayment(Payment):
+    """A payment as returned by a search or a lookup."""
+
+    uetr: str | None = optional()
+    """The UETR from which the id was derived."""
+    gateway_reason: str | None = optional()
+    """For a marker that records a rejection by the gateway, the ISO 20022 reason code."""
+    message: PaymentMessage | None = optional()
+    """Present if your bank's gateway has the message and it has not been erased."""
+
+
+class OnePayment(FoundPayment):
     """The response to a lookup of a single payment."""
 
     legs: list[Payment] | None = optional()
@@ -185,7 +215,7 @@ class PageOfLines(Model):
 class PageOfPayments(Model):
     """One page of payment search results."""
 
-    payments: list[Payment]
+    payments: list[FoundPayment]
     as_of: AsOf
     next: PlaceText | None
     searched_to: PlaceText | None

@@ -12,16 +12,17 @@ import msgspec
 
 from tallystick.network.proofs import receipts
 from tallystick.network.proofs.aml_findings import DECISIONS
-from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.proofs.uetr_ids import parse_uetr_id
 from tallystick.network.wire.transactions.codec import ALL_KIND_NAMES
 from tallystick.services.books import view_models
 from tallystick.services.books.api import schemas
 from tallystick.services.books.cursor import Place
 from tallystick.services.books.projection.decoded_transactions import INSTRUCTION
+from tallystick.services.books.queries.entry_advice import advice_for_entry
 from tallystick.services.books.queries.limit_findings import finding_document
-from tallystick.services.books.queries.rejection_advice import advice_for
+from tallystick.services.books.queries.message_details import message_asset
 from tallystick.services.books.queries.turnover import Turnover
-from tallystick.services.books.unknown_entries import STATUS_NAMES, EntryStatus
+from tallystick.services.books.unknown_entries import STATUS_NAMES
 
 
 def json_text(document: Mapping[str, Any]) -> str:
@@ -61,6 +62,26 @@ def payment_document(payment: view_models.KnownPayment) -> dict[str, Any]:
         "amount_minor": None if amount is None else str(amount),
     }
     return document | {"leg": payment.leg} if payment.kind == INSTRUCTION else document
+
+
+def gateway_fields(payment: view_models.KnownPayment) -> dict[str, Any]:
+    """Return the fields that `schemas.FoundPayment` adds. They never include the parties' names."""
+    fields: dict[str, Any] = {}
+    if (parsed := parse_uetr_id(payment.id)) is not None:
+        fields["uetr"] = parsed.uetr
+    if payment.gateway_reason is not None:
+        fields["gateway_reason"] = payment.gateway_reason
+    if (message := payment.message) is not None:
+        fields["message"] = {
+            "name": message.name,
+            "message_id": message.message_id,
+            "end_to_end_id": message.end_to_end_id,
+            "reference": message.reference,
+            "asset": message.asset,
+            "exponent": message_asset(message).exponent,
+            "amount_minor": str(message.amount_minor),
+        }
+    return fields
 
 
 def legs_field(legs: Sequence[view_models.KnownPayment]) -> dict[str, Any]:
@@ -119,19 +140,20 @@ def _outcome(of: view_models.Line | view_models.KnownPayment) -> dict[str, Any]:
         "time_ms": of.time_ms,
         "status": STATUS_NAMES[of.status],
         "reason": None if of.reason is None else of.reason.code,
-        "advice": _advice(of.reason, of.status),
+        "advice": _advice(of),
         "id": of.id.hex(),
         "reference": of.reference,
         "request": None if of.request is None else of.request.hex(),
         "refunds": place_of(of.refunds),
         "findings": [*map(_finding, of.findings), *map(finding_document, of.limit_findings)],
+        **({"is_marker": True} if of.is_marker else {}),
     }
 
 
-def _advice(reason: RejectReason | None, status: EntryStatus) -> str | None:
-    if status is receipts.Status.SETTLED:
+def _advice(entry: view_models.Line | view_models.KnownPayment) -> str | None:
+    if entry.status is receipts.Status.SETTLED:
         return None
-    advice = advice_for(reason, status)
+    advice = advice_for_entry(entry)
     return f"{advice.title}. {advice.do}"
 
 

@@ -101,7 +101,7 @@ async def statement_rows(found: StatementHead, lines: Lines) -> AsyncIterator[Se
     """Yield a statement's rows in ledger order, one page at a time."""
     yield [_balance("opening balance", found, each) for each in found.totals]
     async for page in lines:
-        yield [_payment(line) for line in page]
+        yield [_payment(line) for line in page if not line.is_marker]
     yield [_balance("closing balance", found, each) for each in found.totals]
 
 
@@ -146,7 +146,7 @@ def _payment(line: Line) -> Row:
         balance=Amount(line.balance_minor, exponent),
         status=line.status.name.lower(),
         reason=None if line.reason is None else line.reason.code,
-        reference=line.reference,
+        reference=line.label,
         id=line.id.hex(),
         height=line.place.height,
         index=line.place.index,

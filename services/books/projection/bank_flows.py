@@ -2,7 +2,7 @@
 
 These intervals align with midnight in every time zone, and a year of them is still fast to read.
 Each leg counts as one payment. Issuances and redemptions are not interbank payments. Rejected
-transactions of every kind are counted under their reason.
+transactions of every kind, except markers, are counted under their reason.
 """
 
 from collections import defaultdict
@@ -20,6 +20,11 @@ NO_BANK: Final = -1
 SETTLED: Final = 0
 """The `reason` value of settled payments."""
 
+INTRADAY_MS: Final = 23 * 3_600_000
+"""A deadline is intraday if it is less than this long after the payment became due. The 24 hours
+for which the gateway and the SDK queue a payment by default are an expiry, not a deadline.
+"""
+
 _SUMS: Final = ("payments", "out_minor", "in_minor", "lowest_minor", "timed", "timed_minor")
 
 
@@ -27,7 +32,7 @@ Move: TypeAlias = tuple[int, int | None, int | None, int, int, int, bool]
 """The fields of a settled transfer or a rejected transaction that the totals need.
 
 They are: interval, payer's bank, payee's bank, asset (0: none), amount in minor units, reason (0:
-settled), and whether it met a settlement deadline set by the payer.
+settled), and whether it is a time-specific obligation.
 """
 Key: TypeAlias = tuple[int, int, int, int]
 """Primary key of a `flows` row: (interval, bank, asset, reason)."""
@@ -120,12 +125,20 @@ def _add(sums: Sums, move: Move) -> None:
     paid = sums[quarter, NO_BANK if payer_bank is None else payer_bank, asset, reason]
     paid[0] += 1
     paid[1] += minor
-    if reason:
-        return
     if timed:
         paid[4] += 1
         paid[5] += minor
+    if reason:
+        return
     received = sums[quarter, NO_BANK if payee_bank is None else payee_bank, asset, SETTLED]
     received[2] += minor
     # Update the low point after both sides, because a payment within one bank uses no liquidity.
     paid[3] = min(paid[3], paid[2] - paid[1])
+
+
+def has_intraday_deadline(settle_by_ms: int, due_ms: int) -> bool:
+    """Return whether an interbank payment is a time-specific obligation (BCBS 248).
+
+    `due_ms` is the time of its first outcome, or its earliest time if that is later.
+    """
+    return settle_by_ms != 0 and settle_by_ms - due_ms < INTRADAY_MS

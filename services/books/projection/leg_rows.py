@@ -36,7 +36,13 @@ from tallystick.network.wire.transactions import (
 from tallystick.network.wire.transactions.queues import ExtendDay, ManageQueue, SetCalendar
 from tallystick.services.books.certified_block import Block
 from tallystick.services.books.cursor import INDEX_BITS, INDEX_MAX
-from tallystick.services.books.projection.bank_flows import QUARTER_MS, Move, NettingPass
+from tallystick.services.books.markers import is_marker_row
+from tallystick.services.books.projection.bank_flows import (
+    QUARTER_MS,
+    Move,
+    NettingPass,
+    has_intraday_deadline,
+)
 from tallystick.services.books.projection.calendars import CalendarChange
 from tallystick.services.books.projection.controls import (
     ControlEvent,
@@ -192,7 +198,7 @@ class BlockRows:
         outcome = ended.status, reason, ended.cause, ended.id, *id_ends([ended.id, ended.digest])
         findings, named = notable_findings(ended.findings), named_by(transaction) or None
         settled, moves = ended.status == _SETTLED, list[Move]()
-        timed = settled and isinstance(transaction, Instruction) and _is_timed(transaction)
+        has_deadline = self._has_intraday_deadline(transaction, ended.digest)
         for leg in legs:
             payer, payer_bank = carried.accounts[leg.payer]
             payee, payee_bank = (None, None) if leg.payee is None else carried.accounts[leg.payee]
@@ -209,12 +215,22 @@ class BlockRows:
                 bank = payee_bank if kind == ISSUE else payer_bank
                 key = self._quarter, present(bank, "money moved in an account without a bank"), held
                 sheet.issued[key] = sheet.issued.get(key, 0) + (minor if kind == ISSUE else -minor)
-            elif ended.status not in INTERIM:
+            elif ended.status not in INTERIM and not is_marker_row(kind, payer, payee, named):
+                timed = has_deadline and payee_bank not in (None, payer_bank)
                 moves.append((self._quarter, payer_bank, payee_bank, held, minor, reason, timed))
             paid = payer, payee, carried.codes[leg.asset], minor
             sheet.payments.append((at, leg.number, kind, *paid, *outcome, findings, named, leg.payer_minor))  # fmt: skip
             findings = None
         return moves
+
+    def _has_intraday_deadline(self, transaction: Any, digest: bytes) -> bool:
+        """Return whether the payer set an intraday deadline. An authorization only expires."""
+        due_ms = self.sheet.pending.began_ms.get(digest, self.block.header.time_ms)
+        if isinstance(transaction, Instruction):
+            if transaction.is_authorization:
+                return False
+            due_ms = max(due_ms, transaction.earliest_ms)
+        return has_intraday_deadline(getattr(transaction, "settle_by_ms", 0), due_ms)
 
     def _enter(self, place: tuple[int, int, int, int], other: int | None, minor: int) -> None:
         advance_minor = self._advance.get(place[:2], 0)
@@ -262,6 +278,7 @@ class BlockRows:
         is_instruction = isinstance(transaction, Instruction)
         until_ms = transaction.settle_by_ms if is_instruction else transaction.valid_until_ms
         pending.begin(at, ended.digest, state, transaction, self.block.bodies[at & INDEX_MAX])
+        pending.began_ms[ended.digest] = self.block.header.time_ms
         if ended.status == Status.QUEUED:
             bank = accounts[ended.account][1]
             self.sheet.queues.add(at, self.block.header.time_ms, ended.digest, bank, transaction)
@@ -287,8 +304,3 @@ class BlockRows:
             _, balance_minor, _ = self.carried.last[payer, self.carried.existing[asset]]
             hits.append(ScreeningHit(ended.kind, asset, attempt, balance_minor, sources))
         self.sheet.controls.append(ControlEvent(at, transaction, tuple(hits)))
-
-
-def _is_timed(instruction: Instruction) -> bool:
-    """Return whether the payer set a settlement deadline. An authorization's is only its expiry."""
-    return instruction.settle_by_ms != 0 and not instruction.is_authorization

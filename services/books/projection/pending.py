@@ -15,6 +15,7 @@ from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Instruction, Transaction, all_parties
 from tallystick.network.wire.transactions.codec import decode_canonical
+from tallystick.services.books.cursor import INDEX_BITS
 from tallystick.services.books.projection.bulk_insert import insert_rows
 from tallystick.services.books.projection.writer_cache import LOOKUP_BATCH
 from tallystick.services.books.tables import Number, Tables
@@ -40,6 +41,8 @@ class PendingRows:
 
     transactions: dict[bytes, Transaction] = field(default_factory=dict)
     """The payments that begin or end in the batch, by digest."""
+    began_ms: dict[bytes, int] = field(default_factory=dict)
+    """The block time at which each of them became pending."""
     waits: list[tuple[Any, ...]] = field(default_factory=list)
     bodies: list[tuple[bytes, bytes]] = field(default_factory=list)
     parties: list[tuple[bytes, bytes, int, int, bytes | None]] = field(default_factory=list)
@@ -75,6 +78,20 @@ def load_pending(
         digest: decode_canonical(body)
         for some in _batches(digests)
         for digest, body in connection.execute(select(bodies).where(bodies.c.digest.in_(some)))
+    }
+
+
+def load_start_times(
+    connection: Connection, tables: Tables, digests: Sequence[bytes]
+) -> dict[bytes, int]:
+    """Return the block time at which each of these stored payments became pending."""
+    waits, blocks = tables.waits.c, tables.blocks.c
+    its_block = blocks.height == waits.position.bitwise_rshift(INDEX_BITS)
+    times = select(waits.digest, select(blocks.time_ms).where(its_block).scalar_subquery())
+    return {
+        digest: time_ms
+        for batch in _batches(digests)
+        for digest, time_ms in connection.execute(times.where(waits.digest.in_(batch)))
     }
 
 

@@ -18,7 +18,7 @@ from tallystick.network.wire.transactions.codec import encode
 from tallystick.services.books.certified_block import Block
 from tallystick.services.books.cursor import INDEX_BITS
 from tallystick.services.books.projection.address_index import first_address, spenders
-from tallystick.services.books.projection.bank_flows import QUARTER_MS
+from tallystick.services.books.projection.bank_flows import QUARTER_MS, has_intraday_deadline
 from tallystick.services.books.projection.decoded_transactions import (
     ISSUE,
     PAYMENT,
@@ -30,7 +30,7 @@ from tallystick.services.books.projection.decoded_transactions import (
     pairs_of,
 )
 from tallystick.services.books.projection.leg_rows import BlockRows, legs_of
-from tallystick.services.books.projection.pending import load_pending
+from tallystick.services.books.projection.pending import load_pending, load_start_times
 from tallystick.services.books.projection.row_batch import LOW, RowBatch
 from tallystick.services.books.projection.writer_cache import NO_ASSET, WriterCache
 from tallystick.services.books.tables import CHUNK_ENTRIES, id_ends
@@ -76,6 +76,7 @@ def build_row_batch(
     sides = set[tuple[bytes, str]]().union(*(its.sides for its in read))
     ended = [each.digest for its in read for each in its.later]
     sheet.pending.transactions = load_pending(connection, carried.tables, ended)
+    sheet.pending.began_ms = load_start_times(connection, carried.tables, ended)
     sides.update(side for each in sheet.pending.transactions.values() for side in _sides(each))
     others = [pair for its in read for pair in its.others]
     named = {account for account, _ in sides} | {each for pair in others for each in _parties(pair)}
@@ -249,6 +250,9 @@ def _write_all(rows: BlockRows, pairs: Sequence[Pair]) -> None:
 
         if kind == TRANSFER:
             timed, root = transfer.settle_by_ms != 0, transfer.payload_root
+            if timed:
+                is_intraday = has_intraday_deadline(transfer.settle_by_ms, block.header.time_ms)
+                timed = is_intraday and payer_bank != payee_bank
         else:
             timed, root = False, named_by(transfer) or ZERO
         move((quarter, payer_bank, payee_bank, asset, minor, 0, timed))

@@ -67,7 +67,7 @@ def flows(look: ReadSnapshot, viewer: Viewer, from_ms: int, to_ms: int) -> tuple
                 liquidity_max_minor=_liquidity_max(settled),
                 timed=sum(row.timed for row in settled),
                 timed_minor=sum(row.timed_minor for row in settled),
-                missed=sum(row.payments for row in refused if row.reason in _MISSED),
+                missed=sum(row.timed for row in refused if row.reason in _MISSED),
             )
         )
     return tuple(sorted(found, key=lambda flow: (flow.asset.code, flow.participant)))

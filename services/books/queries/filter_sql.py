@@ -4,8 +4,10 @@ Each row is checked again before it is shown, but the SQL conditions are still r
 for hidden data must match nothing, or the number of results would leak it.
 """
 
-from sqlalchemy import ColumnElement, and_, or_
+from sqlalchemy import ColumnElement, and_, not_, or_
 
+from tallystick.network.proofs.receipts import Status
+from tallystick.services.books.markers import Markers, marker_condition, rejection_condition
 from tallystick.services.books.queries.filters import PaymentQuery
 from tallystick.services.books.queries.index_ranges import issued, of_bank, settled
 from tallystick.services.books.read_snapshot import ReadSnapshot
@@ -36,7 +38,24 @@ def filter_conditions(
         if wanted.reason in RULED and viewer.is_customer:
             return None
         conditions.append(payments.reason == wanted.reason.number)
+    if wanted.markers is not Markers.ALL and wanted.status in (None, Status.REJECTED):
+        is_payment = not_(marker_condition(look.tables.payments))
+        if shows_rejections(viewer, wanted):
+            is_payment = or_(is_payment, rejection_condition(look.tables.payments))
+        conditions.append(is_payment)
     return conditions
+
+
+def shows_rejections(viewer: Viewer, wanted: PaymentQuery) -> bool:
+    """Return whether a query for people returns the payments that the gateway rejected.
+
+    Only their bank can read their details, so other viewers get them only by id. The amount is in
+    the encrypted message, where no filter can reach it.
+    """
+    if wanted.markers is not Markers.REJECTIONS:
+        return False
+    has_amount_filter = wanted.amount_min is not None or wanted.amount_max is not None
+    return not has_amount_filter and (viewer.staff_bank is not None or wanted.id is not None)
 
 
 def visibility_conditions(look: ReadSnapshot, viewer: Viewer) -> list[ColumnElement[bool]]:

@@ -13,6 +13,7 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.cursor import Place
+from tallystick.services.books.markers import Markers
 from tallystick.services.books.view_models import Page
 
 LIMIT_MAX: Final = 200
@@ -50,9 +51,13 @@ class PaymentQuery:
     issues: bool = False
     """Match only issuances."""
     id: bytes | str | None = None
-    """A 32-byte id, or the text that the payer supplied: a reference, a UETR or hex digits."""
+    """A 32-byte id, or the text that the payer supplied: a reference, a UETR or hex digits.
+
+    Text also matches the end-to-end id and the reference in the viewer's ISO 20022 messages.
+    """
     payer_bank: int | None = None
     """Match only payments sent by this bank's accounts."""
+    markers: Markers = Markers.ALL
 
     def __post_init__(self) -> None:
         if not 1 <= self.limit <= LIMIT_MAX:

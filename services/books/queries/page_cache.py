@@ -207,7 +207,7 @@ def _cache_key(
     places = [None if place is None else place.position for place in (wanted.after, before)]
     reason = None if wanted.reason is None else wanted.reason.number
     filters = (wanted.asset, wanted.other, wanted.amount_min, wanted.amount_max, wanted.status)
-    times = wanted.from_ms, to_ms, wanted.issues
+    times = wanted.from_ms, to_ms, wanted.issues, wanted.markers.value
     page = wanted.newest_first, wanted.limit
     return msgspec.msgpack.encode(
         (name, look.tables.generation, rights, accounts, places, times, filters, reason, page)

@@ -4,6 +4,7 @@ Covers search across all payments, lookup by position or id, and the combined en
 viewer's accounts, which feed event streams and webhooks.
 """
 
+from dataclasses import replace
 from typing import Any, Final
 
 from sqlalchemy import ColumnElement, Select, or_, select
@@ -12,10 +13,15 @@ from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.cursor import Place, place_at
+from tallystick.services.books.markers import rejection_condition
 from tallystick.services.books.projection.decoded_transactions import INSTRUCTION, SEIZE
 from tallystick.services.books.queries.account_history import own_entries, ranges_of
 from tallystick.services.books.queries.active_limits import asset_codes
-from tallystick.services.books.queries.filter_sql import filter_conditions, visibility_conditions
+from tallystick.services.books.queries.filter_sql import (
+    filter_conditions,
+    shows_rejections,
+    visibility_conditions,
+)
 from tallystick.services.books.queries.filters import PaymentQuery
 from tallystick.services.books.queries.index_ranges import (
     PAYEE,
@@ -82,7 +88,11 @@ def payments(look: ReadSnapshot, viewer: Viewer, wanted: PaymentQuery) -> Page[K
         quiet = has_no_activity_since(look, (other,), kept.height)
         return True if quiet and not has_rejected_incoming_since(look, other, kept.height) else None
 
-    return cached_page(look, viewer, PAYMENTS, (), wanted, find, holds)
+    page = cached_page(look, viewer, PAYMENTS, (), wanted, find, holds)
+    if wanted.asset is None or not shows_rejections(viewer, wanted):
+        return page
+    in_asset = (line for line in page.lines if line.asset and line.asset.code == wanted.asset)
+    return replace(page, lines=tuple(in_asset))
 
 
 def entries(look: ReadSnapshot, viewer: Viewer, wanted: PaymentQuery) -> Page[Line]:
@@ -194,6 +204,8 @@ def _ranges(look: ReadSnapshot, viewer: Viewer, wanted: PaymentQuery) -> list[In
     of_asset: list[ColumnElement[bool]] = []
     if wanted.asset is not None:
         of_asset.append(rows.asset == asset_number(look, wanted.asset))
+        if shows_rejections(viewer, wanted):  # their real asset is checked in their messages
+            of_asset = [or_(*of_asset, rejection_condition(look.tables.payments))]
     if isinstance(other, bytes):
         number, failed = account_number(look, other), unsettled(look)
         found = [payment_range(look, (rows.payee == number, failed), conditions + of_asset)]

@@ -5,7 +5,7 @@ so these queries do not support point-in-time snapshots.
 """
 
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import StrEnum
 from functools import reduce
 from operator import or_
@@ -19,6 +19,8 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Priority
 from tallystick.network.wire.transactions.controls import RestrictionFlag
 from tallystick.services.books.cursor import Place, last_position_in, place_at
+from tallystick.services.books.payment_messages import PaymentMessage
+from tallystick.services.books.queries.message_details import payment_key, read_messages
 from tallystick.services.books.queries.name_lookup import (
     account_number,
     asset_number,
@@ -78,6 +80,13 @@ class QueuedPayment:
     settle_by_ms: int
     waiting_for: WaitingFor
     reference: str | None
+    message: PaymentMessage | None = None
+    """Set only by `with_queue_messages`."""
+
+    @property
+    def label(self) -> str | None:
+        """The text by which people know the payment: its reference or its end-to-end id."""
+        return self.reference or (None if self.message is None else self.message.label)
 
 
 def readable_bank(look: ReadSnapshot, viewer: Viewer, bank: int | None) -> int:
@@ -194,6 +203,18 @@ def queue_of(
     return tuple(found)
 
 
+def with_queue_messages(
+    look: ReadSnapshot, viewer: Viewer, payments: Sequence[QueuedPayment]
+) -> tuple[QueuedPayment, ...]:
+    """Set `message` in each of these payments that has one."""
+    keys = [payment_key(it.id, it.payer, it.payee, it.asset, it.amount_minor) for it in payments]
+    messages = read_messages(look, viewer, keys)
+    return tuple(
+        replace(payment, message=messages.get(key))
+        for payment, key in zip(payments, keys, strict=True)
+    )
+
+
 def queued_payment(look: ReadSnapshot, viewer: Viewer, digest: bytes) -> QueuedPayment | None:
     """Return a payment by its digest, or None if it is not in a queue that the viewer may see."""
     queued = look.tables.queues.queued.c
@@ -202,7 +223,8 @@ def queued_payment(look: ReadSnapshot, viewer: Viewer, digest: bytes) -> QueuedP
     ).first()
     if row is None or not (viewer.everything or viewer.bank == row.bank):
         return None
-    return next(each for each in queue_of(look, viewer, *row) if each.digest == digest)
+    payments = [payment for payment in queue_of(look, viewer, *row) if payment.digest == digest]
+    return with_queue_messages(look, viewer, payments)[0]
 
 
 def queue_exit(look: ReadSnapshot, viewer: Viewer, digest: bytes) -> Place | None:

@@ -87,10 +87,7 @@ _ADVICE: Final[Mapping[RejectReason, Advice]] = MappingProxyType(
         ),
         RejectReason.SAME_ACCOUNT: Advice(
             "Payer and payee are the same account",
-            "No money was moved. The ISO 20022 gateway records rejections, recalls, returns "
-            "and customer files this way, and those entries need no action. If you meant to "
-            "pay a different account, correct the payee and send the payment again with a new "
-            "id.",
+            f"No money was moved. Correct the payee, {_AGAIN}",
         ),
         RejectReason.NOT_PERMITTED: Advice(
             "Not permitted for this account", "Use your bank's root account for this operation."

@@ -10,7 +10,9 @@ from tallystick.network.proofs.aml_findings import Finding2
 from tallystick.network.proofs.receipts import INTERIM, Finding, Status
 from tallystick.network.wire.reason_codes import BY_NUMBER, RejectReason
 from tallystick.services.books.cursor import last_position_in, place_at
+from tallystick.services.books.markers import is_marker_row
 from tallystick.services.books.projection.decoded_transactions import INSTRUCTION, REDEEM, SEIZE
+from tallystick.services.books.queries.message_details import as_instructed, with_messages
 from tallystick.services.books.queries.name_lookup import assets, parties
 from tallystick.services.books.queries.payee_names import named
 from tallystick.services.books.queries.payment_refs import refunds_in, request_in
@@ -124,9 +126,10 @@ def lines_of(
                 detail=LegDetail(row.kind, row.leg, row.side % 2 == 0)
                 if row.kind in DETAILED
                 else None,
+                is_marker=is_marker_row(row.kind, row.payer, row.payee, row.request),
             )
         )
-    return tuple(lines)
+    return with_messages(look, viewer, lines) if look.names_payees else tuple(lines)
 
 
 def payments_of(
@@ -165,13 +168,17 @@ def payments_of(
             waited=waited.get(row.position),
             limit_findings=_limit_findings(row, shown),
             leg=row.leg,
+            is_marker=is_marker_row(row.kind, row.payer, row.payee, row.request),
         )
-    return tuple(
+    visible = tuple(
         each
         for (position, leg), each in payments.items()
         # A seizure's second row is only for a sender who may not see the first.
         if not (each.kind == SEIZE and leg and (position, 0) in payments)
     )
+    if not look.names_payees:
+        return visible
+    return tuple(map(as_instructed, with_messages(look, viewer, visible)))
 
 
 def _reference(

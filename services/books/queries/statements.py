@@ -7,14 +7,15 @@ from collections.abc import Iterator, Sequence
 from itertools import groupby, pairwise
 from typing import Final
 
-from sqlalchemy import select
+from sqlalchemy import func, select
 
 from tallystick.network.proofs.receipts import Cause, Status
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.cursor import first_position_in, last_position_in, place_at
+from tallystick.services.books.markers import marker_condition
 from tallystick.services.books.queries.account_history import resolve_height
-from tallystick.services.books.queries.index_ranges import assets_held
+from tallystick.services.books.queries.index_ranges import assets_held, unsettled
 from tallystick.services.books.queries.index_scan import PositionSpan
 from tallystick.services.books.queries.name_lookup import (
     asset_number,
@@ -84,10 +85,24 @@ def _totals(
         in_minor=after.balance_minor - before.balance_minor + out_minor,
         out_minor=out_minor,
         closing_minor=after.balance_minor,
-        payments=after.number - before.number,
+        payments=after.number - before.number - _count_markers(look, account, number, span),
         lowest_minor=low.balance_minor if low and fell else before.balance_minor,
         lowest_at=place_at(low.position) if low and fell else None,
     )
+
+
+def _count_markers(look: ReadSnapshot, account: int, asset: int, span: PositionSpan) -> int:
+    """Count the account's markers, using the partial index of its unsettled payments."""
+    payments = look.tables.payments.c
+    markers = select(func.count()).where(
+        payments.payer == account,
+        unsettled(look),
+        payments.position.between(span.low, span.high),
+        payments.asset == asset,
+        payments.reason != RejectReason.UNKNOWN_ASSET.number,  # its entry is in no asset
+        marker_condition(look.tables.payments),
+    )
+    return look.connection.scalar(markers) or 0
 
 
 def curve(

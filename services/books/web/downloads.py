@@ -8,8 +8,8 @@ from typing import Final
 
 from aiohttp import web
 
-from tallystick.network.proofs.payment_details import uetr_of
 from tallystick.services.books.api.table_export import Table, send_table
+from tallystick.services.books.markers import Markers
 from tallystick.services.books.queries import (
     LIMIT_MAX,
     AccountQuery,
@@ -22,8 +22,8 @@ from tallystick.services.books.queries import (
     payments,
 )
 from tallystick.services.books.queries.account_lookup import ACCOUNTS_MAX
+from tallystick.services.books.queries.entry_advice import advice_for_entry
 from tallystick.services.books.queries.governance_changes import CHANGES_MAX
-from tallystick.services.books.queries.rejection_advice import advice_for
 from tallystick.services.books.spreadsheets.cells import Amount, Cell, Column, Row, TimestampCell
 from tallystick.services.books.view_models import (
     ChangeKind,
@@ -33,7 +33,7 @@ from tallystick.services.books.view_models import (
     SignedChange,
 )
 from tallystick.services.books.web.account_list import parse_account_filters
-from tallystick.services.books.web.formatting import KINDS, Day
+from tallystick.services.books.web.formatting import KINDS, Day, uetr_in_id
 from tallystick.services.books.web.limits_and_roles import parse_change_filters
 from tallystick.services.books.web.list_filters import parse_list_filters
 from tallystick.services.books.web.request_context import PageRequest
@@ -89,7 +89,9 @@ async def payments_file(visit: PageRequest) -> web.StreamResponse:
         name: value for name, value in visit.request.query.items() if name not in _EXPORT_PARAMETERS
     }
     assets = await visit.ask(asset_codes)
-    filters = parse_list_filters(query, visit.pages.books.genesis, visit.pages.zone, assets)
+    filters = parse_list_filters(
+        query, visit.pages.books.genesis, visit.pages.zone, assets, Markers.REJECTIONS
+    )
     return await _send(
         visit, "payments", Table("Payments", PAYMENTS, _payments(visit, filters.wanted))
     )
@@ -135,9 +137,9 @@ def _payment(payment: KnownPayment) -> Row:
         None if asset is None else asset.code,
         None if asset is None or minor is None else Amount(minor, asset.exponent),
         payment.status.name.lower(),
-        None if settled else advice_for(payment.reason, payment.status).title,
-        payment.reference,
-        uetr_of(payment.id) or payment.id.hex(),
+        None if settled else advice_for_entry(payment).title,
+        payment.label,
+        uetr_in_id(payment.id) or payment.id.hex(),
         payment.place.height,
         payment.place.index,
         payer.name or None,

@@ -11,6 +11,7 @@ from datetime import UTC, date, datetime, time, timedelta
 from typing import Final
 from zoneinfo import ZoneInfo
 
+from tallystick.network.proofs.uetr_ids import parse_uetr_id
 from tallystick.services.books.queries.rejection_advice import money
 
 HOUR_MS: Final = 3_600_000
@@ -23,6 +24,18 @@ _GERMAN: Final = re.compile(r"(\d{1,2})\.\s?(\d{1,2})\.\s?(\d{4})", re.ASCII)
 def moved(minor: int, exponent: int) -> str:
     """Format a balance change, with a plus sign if it is positive."""
     return f"{'+' if minor > 0 else ''}{money(minor, exponent)}"
+
+
+def grouped(amount: str) -> str:
+    """Add thousands separators to a plain decimal amount, as in `750,000.00`."""
+    whole, point, fraction = amount.partition(".")
+    return f"{int(whole):,}{point}{fraction}" if whole.isdecimal() else amount
+
+
+def uetr_in_id(id_: bytes) -> str | None:
+    """Return the UETR from which an id was derived, for any message type and attempt."""
+    parsed = parse_uetr_id(id_)
+    return None if parsed is None else parsed.uetr
 
 
 def count(number: int) -> str:

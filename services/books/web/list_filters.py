@@ -14,6 +14,7 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import Genesis
 from tallystick.network.wire.reason_codes import BY_CODE
 from tallystick.services.books.cursor import Place, parse_place
+from tallystick.services.books.markers import Markers
 from tallystick.services.books.queries import PaymentQuery
 from tallystick.services.books.web.formatting import Zone
 
@@ -54,7 +55,11 @@ class Filters:
 
 
 def parse_list_filters(
-    query: Mapping[str, str], genesis: Genesis, zone: Zone, assets: Sequence[str]
+    query: Mapping[str, str],
+    genesis: Genesis,
+    zone: Zone,
+    assets: Sequence[str],
+    markers: Markers = Markers.NONE,
 ) -> Filters:
     """Parse the filters in a query string. `assets` lists the network's current asset codes."""
     chosen = {name: query.get(name, "").strip() for name in _FILTERS}
@@ -68,7 +73,7 @@ def parse_list_filters(
         for name in dict.fromkeys(query)
         if name not in _FILTERS + _NO_FILTERS
     ]
-    wanted = PaymentQuery(limit=ROWS)
+    wanted = PaymentQuery(limit=ROWS, markers=markers)
     for name, text in chosen.items():
         found = _apply_filter(wanted, name, text, genesis, zone, assets)
         if isinstance(found, str):
@@ -106,7 +111,9 @@ def _apply_filter(
             return replace(wanted, status=status) if status else f"Unknown status {text!r}."
         case "reason":
             reason = BY_CODE.get(text.upper())
-            return replace(wanted, reason=reason) if reason else f"Unknown reason {text!r}."
+            if reason is None:
+                return f"Unknown reason {text!r}."
+            return replace(wanted, reason=reason, markers=Markers.NONE)
         case "asset":
             if text.upper() in assets:
                 return replace(wanted, asset=text.upper())

@@ -1,5 +1,5 @@
-"""Searches payments by partial text: words from a reference or a payee's name, or an abbreviated id
-as shown in lists.
+"""Searches payments by partial text: words from a reference, an end-to-end id or a name, or an
+abbreviated id or UETR as shown in lists.
 
 References and names are encrypted and have no substring index. The search therefore scans payments,
 newest first, and reports how far it got.
@@ -10,10 +10,12 @@ from collections.abc import Callable
 from typing import Final
 
 from tallystick.services.books.cursor import Place
+from tallystick.services.books.markers import Markers
 from tallystick.services.books.queries import LIMIT_MAX, PaymentQuery, payments
 from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.view_models import KnownPayment
 from tallystick.services.books.visibility import Viewer
+from tallystick.services.books.web.formatting import uetr_in_id
 from tallystick.services.personal_data.identifiers import folded
 
 PAGES: Final = 10
@@ -38,7 +40,8 @@ def search_partial_matches(
         return (), None
     fits, found = _matcher(sought), list[KnownPayment]()
     for _ in range(PAGES):
-        page = payments(look, viewer, PaymentQuery(before=before, limit=LIMIT_MAX))
+        query = PaymentQuery(before=before, limit=LIMIT_MAX, markers=Markers.REJECTIONS)
+        page = payments(look, viewer, query)
         found += filter(fits, page.lines)
         if len(found) > most:
             return tuple(found[:most]), found[most - 1].place
@@ -57,8 +60,13 @@ def _matcher(sought: str) -> Callable[[KnownPayment], bool]:
             ids = (each.hex() for each in (payment.id, *(party.account for party in parties)))
             if any(each.startswith(ends[1]) and each.endswith(ends[2] or "") for each in ids):
                 return True
-        texts = filter(None, (payment.reference, *(each.name for each in parties)))
-        said = " ".join(map(folded, texts))
+            if (uetr_in_id(payment.id) or "").startswith(ends[1]):
+                return True
+        texts = [payment.reference, *(each.name for each in parties)]
+        if (message := payment.message) is not None:
+            texts += [message.end_to_end_id, message.reference]
+            texts += [message.debtor.name, message.creditor.name]
+        said = " ".join(map(folded, filter(None, texts)))
         return all(word in said for word in words)
 
     return fits

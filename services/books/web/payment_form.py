@@ -23,8 +23,9 @@ from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.genesis import chain_of, genesis_hash
 from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.network.wire.transactions import Instruction, Transfer
+from tallystick.network.wire.transactions import Instruction, Priority, Transfer
 from tallystick.network.wire.transactions.codec import encode
+from tallystick.network.wire.transactions.instructions import InstructionOption
 from tallystick.services.books.cursor import Place
 from tallystick.services.books.payee_directory import resolve_payee
 from tallystick.services.books.queries import accounts_of, asset_codes
@@ -45,6 +46,7 @@ from tallystick.services.books.web.duplicate_check import (
     payment_page_url,
     payment_with_key,
 )
+from tallystick.services.books.web.queue_option import build_queued_payment
 from tallystick.services.books.web.request_context import PageRequest
 from tallystick.wallet.core import tx_builder
 from tallystick.wallet.core.outcomes import Expired, Outcome
@@ -106,6 +108,8 @@ class PaymentFormInput:
     id: str = ""
     occasion: str = ""
     """Random identifier of this instance of the form, as 64 hex digits."""
+    priority: str = ""
+    """The priority with which the payment may be queued, or empty if it may not."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -125,10 +129,10 @@ cannot pay twice.
 
 
 async def form(visit: PageRequest) -> web.StreamResponse:
-    """Render the payment form."""
-    return await _form(
-        visit, PaymentFormInput(payee=visit.field("payee"), amount=visit.field("amount"))
-    )
+    """Render the payment form, filled in from the query string."""
+    names = ("payer", "payee", "amount", "asset", "priority")
+    values = PaymentFormInput(**{name: visit.field(name) for name in names})
+    return await _form(visit, values, occasion=visit.field("occasion"))
 
 
 async def prepare(visit: PageRequest) -> web.StreamResponse:
@@ -147,14 +151,24 @@ async def prepare(visit: PageRequest) -> web.StreamResponse:
             wish = replace(wish, payee=payee.account.hex())
         transfer = _transfer(terms, wish, visit.now_ms)
         id_, made = await visit.ask(_find_duplicate, transfer, wish)
+        draft: Transfer | Instruction = structs.replace(transfer, id=id_)
+        if wish.priority and made is None:
+            draft = await visit.ask(
+                build_queued_payment,
+                terms,
+                structs.replace(transfer, id=id_),
+                wish.priority,
+                visit.now_ms,
+            )
     except Refused as refused:
-        return await _form(visit, wish, FormError(NOT_PAID_TITLE, refused.detail), 400)
+        fault = FormError(NOT_PAID_TITLE, refused.detail)
+        return await _form(visit, wish, fault, 400, wish.occasion)
     if made is not None:
         return redirect_to_duplicate(made.place)
     if holds_card_number(wish.id):
         sentence = fault_of(wish.id, "a reference")
         return await _form(visit, replace(wish, id=""), FormError(NOT_PAID_TITLE, sentence), 400)
-    return sign_page(visit, terms, wish, structs.replace(transfer, id=id_), payee=payee)
+    return sign_page(visit, terms, wish, draft, payee=payee)
 
 
 def redirect_to_duplicate(place: Place) -> web.Response:
@@ -177,12 +191,15 @@ def sign_page(
     """
     hash_ = genesis_hash(visit.pages.books.genesis)
     domain = Domain(chain_of(hash_), hash_)
+    signed_values = _input_of(terms, transfer)
     return visit.page(
         "sign.html",
         wish=wish,
         asked=asked,
         payee=payee,
-        amount=_input_of(terms, transfer).amount,
+        amount=signed_values.amount,
+        priority=signed_values.priority,
+        queued=transfer if signed_values.priority else None,
         transaction=encode(transfer).hex(),
         typed=json.encode(json_safe_typed_data(typed_data(domain, transfer))).decode(),
         chain=hex(domain.chain),
@@ -239,14 +256,19 @@ async def send(visit: PageRequest) -> web.StreamResponse:
 
 def _input_of(terms: Terms, payment: Transfer | Instruction) -> PaymentFormInput:
     """Return the form values that describe a payment. A split has its total and no payee."""
+    priority = ""
     if isinstance(payment, Transfer):
         payee, asset, minor = payment.creditor.hex(), payment.asset, payment.amount_minor
     else:
         first = payment.legs[0]
         payee = first.creditor.hex() if len(payment.legs) == 1 else ""
         asset, minor = first.asset, payment.totals().get(first.asset, 0)
+        if payment.options & InstructionOption.MAY_QUEUE:
+            priority = Priority(payment.priority).name.lower()
     amount = terms.text(minor, asset)
-    return PaymentFormInput(payment.account.hex(), payee, amount, asset, payment.id.hex())
+    return PaymentFormInput(
+        payment.account.hex(), payee, amount, asset, payment.id.hex(), priority=priority
+    )
 
 
 async def _note_reference(
@@ -319,7 +341,11 @@ async def _render_retry(
 
 
 async def _form(
-    visit: PageRequest, wish: PaymentFormInput, fault: FormError | None = None, status: int = 200
+    visit: PageRequest,
+    wish: PaymentFormInput,
+    fault: FormError | None = None,
+    status: int = 200,
+    occasion: str = "",
 ) -> web.Response:
     as_of, accounts, assets = await visit.ask(payment_form_options)
     return visit.page(
@@ -331,7 +357,8 @@ async def _form(
         assets=assets,
         is_issuer=bool(await visit.ask(issued_assets)),
         fault=fault,
-        occasion=token_bytes(32).hex(),
+        occasion=occasion or token_bytes(32).hex(),
+        can_queue=visit.viewer.staff_bank is not None,
     )
 
 

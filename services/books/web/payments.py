@@ -5,15 +5,15 @@ from typing import Final, NamedTuple
 from aiohttp import hdrs, web
 
 from tallystick.network.proofs.json_format import receipt_to_bytes
-from tallystick.network.proofs.payment_details import uetr_of
 from tallystick.network.proofs.receipts import Receipt, Status
-from tallystick.network.wire.ids import PaymentId
+from tallystick.network.proofs.uetr_ids import parse_uetr_id
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Change
 from tallystick.network.wire.transactions.codec import NUMBER_OF
 from tallystick.services.books.api.dependencies import ask
 from tallystick.services.books.cursor import Place, parse_place
 from tallystick.services.books.fraud_views import FraudAlertView
+from tallystick.services.books.markers import Markers
 from tallystick.services.books.queries import (
     ChangeQuery,
     allowance,
@@ -22,6 +22,7 @@ from tallystick.services.books.queries import (
     payment,
     payments,
 )
+from tallystick.services.books.queries.entry_advice import advice_for_entry
 from tallystick.services.books.queries.fraud_alerts import fraud_alert_for
 from tallystick.services.books.queries.instructions import SignedInstruction, instruction_of
 from tallystick.services.books.queries.payee_names import for_people
@@ -30,9 +31,11 @@ from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.receipt_redaction import may_have_receipt, receipt_for
 from tallystick.services.books.view_models import AsOf, KnownPayment, SignedChange, Usage
 from tallystick.services.books.visibility import Viewer
+from tallystick.services.books.web.control_signing import can_sign
 from tallystick.services.books.web.duplicate_check import BEFORE
 from tallystick.services.books.web.fraud_alerts import can_record_disposition
 from tallystick.services.books.web.list_filters import parse_list_filters
+from tallystick.services.books.web.queue_option import QueueOffer, offer_to_queue
 from tallystick.services.books.web.request_context import PageRequest
 from tallystick.services.books.web.resubmissions import find_resubmission
 
@@ -50,7 +53,9 @@ async def listed(visit: PageRequest) -> web.StreamResponse:
     """Render the filtered list of payments, newest first."""
     genesis = visit.pages.books.genesis
     assets = await visit.ask(asset_codes)
-    filters = parse_list_filters(visit.request.query, genesis, visit.pages.zone, assets)
+    filters = parse_list_filters(
+        visit.request.query, genesis, visit.pages.zone, assets, Markers.REJECTIONS
+    )
     page = await visit.ask(payments, filters.wanted)
     return visit.page(
         "payments.html",
@@ -89,6 +94,7 @@ class _Page(NamedTuple):
     notice: FraudAlertView | None
     sequel: KnownPayment | None
     signed: SignedInstruction | None
+    offer: QueueOffer | None
 
 
 async def one(visit: PageRequest) -> web.StreamResponse:
@@ -114,9 +120,11 @@ async def one(visit: PageRequest) -> web.StreamResponse:
             fraud_alert_for(look, visit.viewer, found),
             find_resubmission(for_people(look), visit.viewer, found.payer.account, found),
             instruction_of(for_people(look), visit.viewer, found),
+            offer_to_queue(look, visit.viewer, found),
         )
 
-    as_of, found, changes, refunds, still, notice, sequel, signed = await ask(visit.request, work)
+    page = await ask(visit.request, work)
+    as_of, found, changes, refunds, still, notice, sequel, signed, offer = page
     return visit.page(
         "payment.html",
         as_of,
@@ -133,7 +141,9 @@ async def one(visit: PageRequest) -> web.StreamResponse:
         before=BEFORE in visit.request.query,
         has_ended=found.waited is not None and found.waited.ended is not None,
         has_receipt=may_have_receipt(visit.viewer, found),
-        uetr=uetr_of(PaymentId(found.id)),
+        uetr=parse_uetr_id(found.id),
+        advice=(offer and offer.advice) or advice_for_entry(found),
+        queue_url=offer.url if offer is not None and can_sign(visit) else None,
     )
 
 

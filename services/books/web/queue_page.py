@@ -25,6 +25,7 @@ from tallystick.services.books.queries.queues import (
     queue_rows,
     queued_assets,
     readable_bank,
+    with_queue_messages,
 )
 from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.view_models import AsOf, Asset
@@ -74,11 +75,12 @@ async def overview(visit: PageRequest) -> web.StreamResponse:
     screen = await visit.ask(_screen, bank, asset, zone)
     last_page = max(0, len(screen.payments) - 1) // ROWS + 1
     page = min(max(1, number_from(visit.field("page") or "1", "page")), last_page)
+    shown = screen.payments[(page - 1) * ROWS : page * ROWS]
     return visit.page(
         "queue.html",
         screen.as_of,
         screen=screen,
-        payments=screen.payments[(page - 1) * ROWS : page * ROWS],
+        payments=await visit.ask(with_queue_messages, shown),
         page=page,
         last_page=last_page,
         bank_field={"bank": screen.liquidity.bank} if visit.viewer.everything else {},

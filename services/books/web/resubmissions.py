@@ -1,10 +1,13 @@
 """Finds the resubmission of a failed payment, so that a user who sees "rejected" does not pay a
 second time.
 
-The wallet derives the ids of later attempts (`ids_after`).
+The wallet (`ids_after`) and the ISO 20022 gateway (`attempt_ids`) derive the ids of later attempts.
 """
 
+from collections.abc import Iterable
+
 from tallystick.network.proofs.receipts import Status
+from tallystick.network.proofs.uetr_ids import attempt_ids
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
@@ -23,8 +26,8 @@ def find_resubmission(
     """Find the payment that took the place of a failed one, or return None if the user can see no
     such payment.
 
-    It is either the latest retry from a payment file, or the earlier payment that had already used
-    the same id.
+    It is either the latest retry from a payment file or the gateway, or the earlier payment that
+    had already used the same id.
     """
     if failed.status not in _FAILED:
         return None
@@ -34,8 +37,22 @@ def find_resubmission(
     if holder.place != failed.place:  # a different payment holds this id
         is_first = failed.reason is RejectReason.ID_TAKEN and holder.place < failed.place
         return holder if is_first else None
+    attempts = attempt_ids(failed.id)
+    gateway_ids = attempts[attempts.index(PaymentId(failed.id)) + 1 :]
+    file_ids = ids_after(failed.reference or failed.id.hex(), PaymentId(failed.id))
+    last = _last_attempt(look, viewer, payer, failed, gateway_ids)
+    return last or _last_attempt(look, viewer, payer, failed, file_ids)
+
+
+def _last_attempt(
+    look: ReadSnapshot,
+    viewer: Viewer,
+    payer: bytes,
+    failed: Line | KnownPayment,
+    ids: Iterable[bytes],
+) -> KnownPayment | None:
     last = None
-    for id_ in ids_after(failed.reference or failed.id.hex(), PaymentId(failed.id)):
+    for id_ in ids:
         later = _payment_by_id(look, viewer, payer, id_)
         if later is None or later.place < failed.place:
             break

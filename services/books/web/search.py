@@ -18,6 +18,7 @@ from tallystick.network.proofs.payment_details import parse_account
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.money import decimals_of
 from tallystick.services.books.cursor import Place, parse_place
+from tallystick.services.books.markers import Markers
 from tallystick.services.books.queries import PaymentQuery, asset_codes, payments
 from tallystick.services.books.queries.payee_names import find_payee_accounts
 from tallystick.services.books.queries.periods import time_of
@@ -122,7 +123,7 @@ def find(
     ):
         try:
             its, more, searched_to = _searched(
-                look, viewer, replace(wanted, before=before), exponent
+                look, viewer, replace(wanted, before=before, markers=Markers.REJECTIONS), exponent
             )
         except Refused:
             continue  # the text is not valid in this interpretation

@@ -19,6 +19,7 @@ from tallystick.contracts.aml.explanations import restrictions_text
 from tallystick.network.wire.genesis import Genesis
 from tallystick.network.wire.money import decimals_of, format_amount
 from tallystick.services.books.queries import limit_findings, rejection_advice
+from tallystick.services.books.queries.entry_advice import DAY_CLOSED, advice_for_entry
 from tallystick.services.books.view_models import AsOf
 from tallystick.services.books.visibility import ComplianceDetail
 from tallystick.services.books.web import formatting
@@ -153,6 +154,10 @@ class PageRenderer:
             "lasted": formatting.format_elapsed,
             "on_day": formatting.format_long_date,
             "advice_for": rejection_advice.advice_for,
+            "advice_for_entry": advice_for_entry,
+            "day_closed_advice": DAY_CLOSED,
+            "grouped": formatting.grouped,
+            "uetr_in_id": formatting.uetr_in_id,
             "score": score,
             "score_rule": score_rule,
             "span": span,

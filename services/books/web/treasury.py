@@ -3,10 +3,12 @@
 It is the home page for a bank's root account, and also the overview of any other account.
 """
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
-from functools import lru_cache
-from typing import Final
+from datetime import date
+from functools import lru_cache, partial
+from typing import Final, NamedTuple, TypeVar
+from zoneinfo import ZoneInfo
 
 from aiohttp import web
 
@@ -15,21 +17,34 @@ from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.genesis import Genesis, account_id, chain_of, genesis_hash
 from tallystick.network.wire.ids import ParticipantId
 from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.services.books.markers import Markers
 from tallystick.services.books.queries import (
     PaymentQuery,
+    as_of,
     curve,
     history,
     payment,
+    payments,
     period_between,
     positions,
     statement,
     usage,
 )
+from tallystick.services.books.queries.business_dates import (
+    BusinessPeriod,
+    assets_with_calendar,
+    business_period,
+    current_date,
+)
+from tallystick.services.books.queries.entry_advice import advice_for_entry
 from tallystick.services.books.queries.name_lookup import parties, require_readable_account
+from tallystick.services.books.queries.rejection_advice import Advice
+from tallystick.services.books.queries.statements import period_curve
 from tallystick.services.books.queries.turnover import Turnover, turnover
 from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.unknown_entries import EntryStatus
 from tallystick.services.books.view_models import (
+    AsOf,
     Asset,
     KnownPayment,
     Line,
@@ -49,6 +64,17 @@ from tallystick.services.books.web.resubmissions import find_resubmission
 LINES: Final = 20
 CAUSES: Final = 6
 LINES_OF_CAUSE: Final = 3
+SCANS_MAX: Final = 50
+"""How many bounded scans may fill one list. They skip about 80,000 markers."""
+
+T = TypeVar("T")
+
+
+class BusinessDate(NamedTuple):
+    """A business date of an asset, and its blocks."""
+
+    date: date
+    period: BusinessPeriod
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,6 +85,8 @@ class AssetDay:
     lowest_ms: int | None
     usage: Usage | None
     turnover: Turnover
+    business_day: BusinessDate | None = None
+    """What the figures cover if the asset has a calendar. Otherwise they cover the calendar day."""
 
     @property
     def asset(self) -> Asset:
@@ -81,7 +109,8 @@ class RejectionGroup:
 
     reason: RejectReason | None
     status: EntryStatus
-    shown: tuple[tuple[Line, KnownPayment | None], ...]
+    advice: Advice
+    shown: tuple[tuple[Line | KnownPayment, KnownPayment | None], ...]
     """The newest payments in the group, each with its resubmission, if any."""
     more: int
     is_partial: bool
@@ -92,6 +121,7 @@ class RejectionGroup:
 class Treasury:
     """Data for the treasury page, read from one database snapshot."""
 
+    as_of: AsOf
     account: Party
     is_banks_own: bool
     assets: tuple[AssetDay, ...]
@@ -136,28 +166,21 @@ async def account(visit: PageRequest) -> web.StreamResponse:
 
 async def _shown(visit: PageRequest, account_: bytes) -> web.StreamResponse:
     day = visit.day
-    newest, screen = await visit.ask_of(day, treasury, account_, visit.field("asset").upper(), day)
+    asset, zone = visit.field("asset").upper(), visit.pages.zone.info
+    screen = await visit.ask(treasury, account_, asset, day, zone)
     owns = not visit.viewer.everything
-    return visit.page("treasury.html", newest, screen=screen, day=day, owns=owns)
+    return visit.page("treasury.html", screen.as_of, screen=screen, day=day, owns=owns)
 
 
-def treasury(look: ReadSnapshot, viewer: Viewer, account_: bytes, asset: str, day: Day) -> Treasury:
+def treasury(
+    latest: ReadSnapshot, viewer: Viewer, account_: bytes, asset: str, day: Day, zone: ZoneInfo
+) -> Treasury:
     """Load the treasury page's data for an account and day. `asset` selects the chart; if it is
     empty or unknown, use the asset with the most payments.
     """
-    height = look.as_of.height
-    today = period_between(look, day.from_ms, day.to_ms)
+    look = as_of(latest, day.to_ms)
     party = _party(look, viewer, account_)
-    number = require_readable_account(look, viewer, account_)
-    heights = today.first_height, max(height, today.first_height - 1)
-    totals = statement(look, viewer, account_, *heights)
-    used = {each.asset.code: each for each in usage(look, viewer, account_)}
-    days = tuple(
-        AssetDay(each, _time_of_lowest(look, viewer, each), used.get(each.asset.code), settled)
-        for each, settled in ((each, turnover(look, number, each, *heights)) for each in totals)
-        # On a past day, omit assets that the account only received later.
-        if not look.is_past or each.payments or each.closing_minor or settled.reserved_after_minor
-    )
+    days = _asset_days(latest, viewer, account_, day, zone)
     charted = _charted(days, asset)
     is_banks_own = account_ == _own_account(look.genesis, party.participant)
     whole = positions(look, viewer, party.participant) if is_banks_own else ()
@@ -167,23 +190,61 @@ def treasury(look: ReadSnapshot, viewer: Viewer, account_: bytes, asset: str, da
         for each in whole
         if each.asset.code not in listed and each.balance_minor
     )
-    points = (
-        ()
-        if charted is None
-        else curve(look, viewer, account_, charted.code, day.from_ms, day.to_ms)
-    )
+    points: tuple[Point, ...] = ()
+    chart_day = day
+    if charted is not None and charted.business_day is None:
+        points = curve(look, viewer, account_, charted.asset.code, day.from_ms, day.to_ms)
+    elif charted is not None and charted.business_day is not None:
+        business_date, period = charted.business_day
+        if period.begin_ms < period.end_ms:
+            chart_day = Day(business_date, period.begin_ms, period.end_ms)
+            points = period_curve(latest, viewer, account_, charted.asset.code, period)
+    recent = PaymentQuery(limit=LINES, markers=Markers.NONE)
     return Treasury(
+        as_of=latest.as_of,
         account=party,
         is_banks_own=is_banks_own,
         assets=tuple(sorted((*days, *customers_alone), key=lambda each: each.asset.code)),
         positions={each.asset.code: each for each in whole},
-        charted=charted,
+        charted=None if charted is None else charted.asset,
         curve=points,
-        hours=active_hours((each.time_ms for each in points[1:-1]), day),
-        lines=history(look, viewer, account_, PaymentQuery(limit=LINES)).lines,
-        rejected=_rejected(look, viewer, account_, day.from_ms - DAY_MS),
+        hours=active_hours((each.time_ms for each in points[1:-1]), chart_day),
+        lines=tuple(_fill_page(partial(history, look, viewer, account_), recent)[0][:LINES]),
+        rejected=_rejected(look, viewer, party, day.from_ms - DAY_MS),
         queues=queue_totals(look, viewer, party.participant) if is_banks_own else (),
     )
+
+
+def _asset_days(
+    latest: ReadSnapshot, viewer: Viewer, account_: bytes, day: Day, zone: ZoneInfo
+) -> tuple[AssetDay, ...]:
+    """Return the account's totals in each asset.
+
+    An asset with a calendar has those of its business date, as on the queue page and in statements.
+    That date can end after midnight, so its totals are read from the latest snapshot.
+    """
+    look = as_of(latest, day.to_ms)
+    number = require_readable_account(look, viewer, account_)
+    first_height = period_between(look, day.from_ms, day.to_ms).first_height
+    day_heights = first_height, max(look.as_of.height, first_height - 1)
+    used = {each.asset.code: each for each in usage(look, viewer, account_)}
+    dated_assets, days = assets_with_calendar(latest), []
+    for day_totals in statement(look, viewer, account_, *day_heights):
+        code, totals, heights, business_day = day_totals.asset.code, day_totals, day_heights, None
+        if code in dated_assets:
+            business_date = day.date if look.is_past else current_date(latest, code, zone)
+            period = business_period(latest, code, business_date, zone)
+            if period.follows_calendar:
+                business_day = BusinessDate(business_date, period)
+                heights = period.first_height, period.last_height
+                (totals,) = statement(latest, viewer, account_, *heights, code)
+        settled = turnover(latest, number, totals, *heights)
+        # On a past day, omit assets that the account only received later.
+        has_funds = totals.closing_minor or settled.reserved_after_minor
+        if not look.is_past or totals.payments or has_funds:
+            lowest_ms = _time_of_lowest(latest, viewer, totals)
+            days.append(AssetDay(totals, lowest_ms, used.get(code), settled, business_day))
+    return tuple(days)
 
 
 def _party(look: ReadSnapshot, viewer: Viewer, account_: bytes) -> Party:
@@ -192,13 +253,13 @@ def _party(look: ReadSnapshot, viewer: Viewer, account_: bytes) -> Party:
     return parties(look, [number])[number]
 
 
-def _charted(days: tuple[AssetDay, ...], asset: str) -> Asset | None:
+def _charted(days: tuple[AssetDay, ...], asset: str) -> AssetDay | None:
     """Return the asset to chart: the requested one, or else the one with the day's most
     payments.
     """
-    named = [each.asset for each in days if each.asset.code == asset]
+    named = [each for each in days if each.asset.code == asset]
     busiest = max(days, key=lambda each: each.totals.payments, default=None)
-    return named[0] if named else None if busiest is None else busiest.asset
+    return named[0] if named else busiest
 
 
 def _time_of_lowest(look: ReadSnapshot, viewer: Viewer, totals: Totals) -> int | None:
@@ -209,29 +270,64 @@ def _time_of_lowest(look: ReadSnapshot, viewer: Viewer, totals: Totals) -> int |
 
 
 def _rejected(
-    look: ReadSnapshot, viewer: Viewer, account_: bytes, since_ms: int
+    look: ReadSnapshot, viewer: Viewer, payer: Party, since_ms: int
 ) -> tuple[RejectionGroup, ...]:
     """Return the account's rejected and expired payments since `since_ms`, grouped by reason,
-    newest first.
+    newest first. They include those that the ISO 20022 gateway rejected.
     """
-    pages: dict[EntryStatus, Page[Line]] = {
-        status: history(look, viewer, account_, PaymentQuery(status=status, from_ms=since_ms))
+    read_history = partial(history, look, viewer, payer.account)
+    results: list[tuple[Sequence[Line | KnownPayment], bool]] = [
+        _fill_page(
+            read_history, PaymentQuery(status=status, from_ms=since_ms, markers=Markers.NONE)
+        )
         for status in (Status.REJECTED, Status.EXPIRED)
-    }
-    found = [each for page in pages.values() for each in page.lines]
-    found.sort(key=lambda each: each.place, reverse=True)
-    causes: dict[tuple[RejectReason | None, EntryStatus], list[Line]] = {}
-    for each in found:
-        causes.setdefault((each.reason, each.status), []).append(each)
+    ]
+    if viewer.staff_bank is not None:
+        query = PaymentQuery(
+            other=payer.account,
+            reason=RejectReason.SAME_ACCOUNT,
+            from_ms=since_ms,
+            markers=Markers.REJECTIONS,
+        )
+        self_transfers, has_more = _fill_page(partial(payments, look, viewer), query)
+        results.append(([entry for entry in self_transfers if entry.is_marker], has_more))
+    failures = [(entry, has_more) for entries, has_more in results for entry in entries]
+    failures.sort(key=lambda failure: failure[0].place, reverse=True)
+    causes: dict[tuple[RejectReason | str | None, EntryStatus], list[Line | KnownPayment]] = {}
+    partial_causes = set()
+    for entry, has_more in failures:
+        cause = entry.gateway_reason or entry.reason, entry.status
+        causes.setdefault(cause, []).append(entry)
+        if has_more:
+            partial_causes.add(cause)
     return tuple(
         RejectionGroup(
-            *cause,
-            tuple(
-                (each, find_resubmission(look, viewer, account_, each))
-                for each in them[:LINES_OF_CAUSE]
+            reason=None if entries[0].is_marker else entries[0].reason,
+            status=entries[0].status,
+            advice=advice_for_entry(entries[0]),
+            shown=tuple(
+                (entry, find_resubmission(look, viewer, payer.account, entry))
+                for entry in entries[:LINES_OF_CAUSE]
             ),
-            max(0, len(them) - LINES_OF_CAUSE),
-            pages[cause[1]].next is not None,
+            more=max(0, len(entries) - LINES_OF_CAUSE),
+            is_partial=cause in partial_causes,
         )
-        for cause, them in [*causes.items()][:CAUSES]
+        for cause, entries in [*causes.items()][:CAUSES]
     )
+
+
+def _fill_page(
+    read_page: Callable[[PaymentQuery], Page[T]], query: PaymentQuery
+) -> tuple[list[T], bool]:
+    """Return a page of results and whether there may be more. Continue a scan that stopped at its
+    limit, so that a long run of markers does not hide what came before it.
+    """
+    entries: list[T] = []
+    for _ in range(SCANS_MAX):
+        page = read_page(query)
+        entries += page.lines
+        next_query = query.next(page)
+        if next_query is None or len(entries) >= query.limit:
+            break
+        query = next_query
+    return entries, next_query is not None

@@ -1,0 +1,90 @@
+"""The interface through which the books service reads the ISO 20022 gateway's stored messages.
+
+The gateway shares the bank's store and owns the format of its messages, so it implements
+`MessageSource`. Nothing is copied or cached, and an erased message disappears immediately.
+"""
+
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass
+from typing import NamedTuple, Protocol
+
+from sqlalchemy import Connection
+
+from tallystick.services.personal_data.vault import Vault
+
+
+class MessageParty(NamedTuple):
+    """The debtor or creditor as a message names them. Absent parts are empty."""
+
+    name: str
+    account: str
+    bank: str
+    """The BIC, clearing system member id or name of their bank."""
+
+
+@dataclass(frozen=True, slots=True)
+class PaymentMessage:
+    """The ISO 20022 message that instructed a payment."""
+
+    name: str
+    """The message definition, such as `pacs.008.001.08`."""
+    message_id: str | None
+    end_to_end_id: str | None
+    reference: str | None
+    """The first creditor reference, invoice number or remittance text."""
+    asset: str
+    amount_minor: int
+    debtor: MessageParty
+    creditor: MessageParty
+    document: bytes
+    """The XML in canonical form. For a pain.001, only this order."""
+    explanation: str | None = None
+    """For a payment that the gateway rejected, the text of its response."""
+
+    @property
+    def label(self) -> str | None:
+        """The end-to-end id, or else the reference."""
+        return self.end_to_end_id or self.reference
+
+
+class PaymentKey(NamedTuple):
+    """A ledger payment whose message is requested."""
+
+    id: bytes
+    payer: bytes
+    payer_bank: int | None
+    payee: bytes
+    payee_bank: int | None
+    asset: str
+    amount_minor: int
+
+
+class MessageMatch(NamedTuple):
+    """A message that matches a search. Other accounts can use the same id, so either the payer or
+    the commitment to the message identifies its payment.
+    """
+
+    id: bytes
+    payer: bytes | None = None
+    commitment: bytes | None = None
+
+
+class MessageSource(Protocol):
+    """Reads a bank's payment messages. Results are empty unless the store belongs to `bank`."""
+
+    def read_messages(
+        self,
+        connection: Connection,
+        vault: Vault,
+        bank: int,
+        payments: Collection[PaymentKey],
+        rejections: Collection[PaymentKey],
+    ) -> Mapping[PaymentKey, PaymentMessage]:
+        """Return the readable messages of ledger payments, and of rejection markers."""
+        ...
+
+    def search(
+        self, connection: Connection, vault: Vault, bank: int, text: str
+    ) -> Collection[MessageMatch]:
+        """Return the messages whose end-to-end id or reference is `text`."""
+        ...

@@ -1,0 +1,49 @@
+"""Chooses the advice for one entry, where its reason code alone would mislead."""
+
+from collections.abc import Mapping
+from types import MappingProxyType
+from typing import Final
+
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.services.books.queries.rejection_advice import Advice, advice_for
+from tallystick.services.books.view_models import KnownPayment, Line
+
+DAY_CLOSED: Final = Advice(
+    "The business day is closed for interbank payments",
+    "No money was moved. Queue the payment for the next opening, with a new id.",
+)
+"""The only meaning that NOT_PERMITTED has for a payment."""
+_BOOKKEEPING: Final = Advice(
+    "Bookkeeping entry of the ISO 20022 gateway",
+    "This is a marker, not a payment. It moved no money and needs no action.",
+)
+_GATEWAY_REASONS: Final[Mapping[str, str]] = MappingProxyType(
+    {
+        "AB03": "not settled in time",
+        "AB08": "the payee's bank is unreachable",
+        "AC03": "invalid creditor account",
+        "AM03": "unknown currency",
+        "AM09": "wrong amount",
+        "DS02": "recalled",
+        "DT01": "invalid date",
+        "RC04": "unknown creditor bank",
+        "TM01": "after the cut-off",
+    }
+)
+"""The ISO 20022 reason codes with which the gateway most often rejects a payment."""
+
+
+def advice_for_entry(entry: Line | KnownPayment) -> Advice:
+    """Return the explanation and next step for an entry that did not settle."""
+    if (code := entry.gateway_reason) is not None:
+        meaning = _GATEWAY_REASONS.get(code)
+        return Advice(
+            "Rejected by the gateway" + (f": {meaning} ({code})" if meaning else f" ({code})"),
+            "No money was moved. If the payment is still due, send a corrected message from "
+            "your payment hub.",
+        )
+    if entry.is_marker:
+        return _BOOKKEEPING
+    if entry.reason is RejectReason.NOT_PERMITTED and entry.asset is not None:
+        return DAY_CLOSED
+    return advice_for(entry.reason, entry.status)

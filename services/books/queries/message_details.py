@@ -1,0 +1,83 @@
+"""Adds the bank's ISO 20022 messages to query results, for the viewers who may read them."""
+
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import TypeVar
+
+from tallystick.network.wire.money import decimals_of
+from tallystick.services.books.payment_messages import PaymentKey, PaymentMessage
+from tallystick.services.books.queries.name_lookup import parties_by_account
+from tallystick.services.books.read_snapshot import ReadSnapshot
+from tallystick.services.books.view_models import Asset, KnownPayment, Line, Party
+from tallystick.services.books.visibility import Viewer
+
+Entry = TypeVar("Entry", Line, KnownPayment)
+
+
+def read_messages(
+    look: ReadSnapshot,
+    viewer: Viewer,
+    payments: Sequence[PaymentKey],
+    rejections: Sequence[PaymentKey] = (),
+) -> dict[PaymentKey, PaymentMessage]:
+    """Return the messages of payments that the viewer may see. Only a bank's staff get any."""
+    source, vault, bank = look.messages, look.vault, viewer.staff_bank
+    if source is None or vault is None or bank is None or not (payments or rejections):
+        return {}
+    return dict(source.read_messages(look.connection, vault, bank, payments, rejections))
+
+
+def with_messages(
+    look: ReadSnapshot, viewer: Viewer, entries: Sequence[Entry]
+) -> tuple[Entry, ...]:
+    """Set `message` in each of these visible entries that has one."""
+    if look.messages is None or viewer.staff_bank is None:
+        return tuple(entries)
+    owners = parties_by_account(look, {it.account for it in entries if isinstance(it, Line)})
+    keys = [_payment_key(entry, owners) for entry in entries]
+    pairs = [(entry, key) for entry, key in zip(entries, keys, strict=True) if key is not None]
+    payments = [key for entry, key in pairs if not entry.is_marker]
+    rejections = [key for entry, key in pairs if entry.gateway_reason]
+    messages = read_messages(look, viewer, payments, rejections)
+    return tuple(
+        replace(entry, message=messages[key]) if key in messages else entry
+        for entry, key in zip(entries, keys, strict=True)
+    )
+
+
+def as_instructed(payment: KnownPayment) -> KnownPayment:
+    """Replace a marker's placeholder payee and amount, which people must not take for real ones.
+
+    A rejection marker gets the amount in its message, if that is available.
+    """
+    if not payment.is_marker:
+        return payment
+    message = payment.message
+    if message is None:
+        return replace(payment, payee=None, asset=None, asked_minor=None)
+    return replace(
+        payment, payee=None, asset=message_asset(message), asked_minor=message.amount_minor
+    )
+
+
+def message_asset(message: PaymentMessage) -> Asset:
+    """Return a message's currency, which need not be an asset of the network."""
+    return Asset(message.asset, decimals_of(message.asset))
+
+
+def payment_key(id_: bytes, payer: Party, payee: Party, asset: Asset, minor: int) -> PaymentKey:
+    """Return the key under which `read_messages` returns a payment's message."""
+    sides = payer.account, payer.participant, payee.account, payee.participant
+    return PaymentKey(id_, *sides, asset.code, minor)
+
+
+def _payment_key(entry: Line | KnownPayment, owners: dict[bytes, Party]) -> PaymentKey | None:
+    if isinstance(entry, KnownPayment):
+        payer, payee = entry.payer, entry.payee
+    elif entry.other is not None and entry.paid_minor > 0:
+        payer, payee = entry.other, owners[entry.account]
+    else:
+        payer, payee = owners[entry.account], entry.other
+    if payee is None or entry.asset is None or entry.asked_minor is None:
+        return None
+    return payment_key(entry.id, payer, payee, entry.asset, entry.asked_minor)

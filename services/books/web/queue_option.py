@@ -1,0 +1,139 @@
+"""The payment form's option to queue, and the offer to queue a payment that was rejected."""
+
+from typing import Final, NamedTuple
+from urllib.parse import urlencode
+
+from sqlalchemy import or_, select
+
+from tallystick.network.proofs.business_calendar import CalendarRecord, Phase
+from tallystick.network.proofs.pending_records import PendingState
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.ids import AccountId, ParticipantId, PaymentId
+from tallystick.network.wire.money import format_amount
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.transactions import Instruction, Leg, Transfer
+from tallystick.network.wire.transactions.instructions import InstructionOption
+from tallystick.services.books.projection.decoded_transactions import PAYMENT, TRANSFER
+from tallystick.services.books.queries.business_dates import calendar_of
+from tallystick.services.books.queries.limit_rows import bank_roles
+from tallystick.services.books.queries.liquidity import SETTLEMENT_ACCOUNT
+from tallystick.services.books.queries.name_lookup import account_number, asset_number
+from tallystick.services.books.queries.rejection_advice import Advice
+from tallystick.services.books.queries.running_totals import running_totals_at
+from tallystick.services.books.read_snapshot import ReadSnapshot
+from tallystick.services.books.view_models import KnownPayment
+from tallystick.services.books.visibility import Viewer
+from tallystick.wallet.core import instruction_builder
+from tallystick.wallet.core.queue_builder import QUEUED_FOR_MS, priority_of
+from tallystick.wallet.core.tx_builder import Terms
+
+_QUEUE_WOULD_HELP: Final = (RejectReason.INSUFFICIENT_FUNDS, RejectReason.NOT_PERMITTED)
+_BEHIND_QUEUE: Final = Advice(
+    "A more urgent payment is queued",
+    "No money was moved. The account had enough funds, but an urgent or high payment in its queue "
+    "must settle first. Queue this payment, or fund or cancel the other one.",
+)
+
+
+class QueueOffer(NamedTuple):
+    """The offer to queue a plain payment that the ledger rejected."""
+
+    url: str
+    """The payment form, filled in with this payment."""
+    advice: Advice | None
+    """The explanation, if the reason code alone would mislead."""
+
+
+def can_queue(look: ReadSnapshot, viewer: Viewer, account: bytes) -> bool:
+    """Return whether an account is the root or settlement account of the viewer's bank."""
+    bank = viewer.staff_bank
+    if bank is None:
+        return False
+    holder = bank_roles(look, viewer, bank).get(SETTLEMENT_ACCOUNT)
+    is_root = account == Terms.of(look.genesis).root_account(ParticipantId(bank))
+    return is_root or (holder is not None and holder.account == account)
+
+
+def build_queued_payment(
+    look: ReadSnapshot, viewer: Viewer, terms: Terms, transfer: Transfer, priority: str, now_ms: int
+) -> Instruction:
+    """Return a transfer as an instruction that may be queued for 24 hours from when it is due.
+
+    Raises:
+        Refused: The payer cannot queue, the priority is invalid, or no day opens in time.
+    """
+    if not can_queue(look, viewer, transfer.account):
+        raise Refused(
+            RejectReason.NOT_A_SETTLEMENT_ACCOUNT,
+            "Only the bank's own account and its settlement account can queue payments. Choose "
+            "one of them, or choose to reject the payment if it cannot settle immediately.",
+        )
+    earliest_ms = _next_opening_ms(calendar_of(look, transfer.asset), now_ms)
+    return instruction_builder.instruction(
+        terms,
+        [Leg(transfer.account, transfer.creditor, transfer.asset, transfer.amount_minor)],
+        account=AccountId(transfer.account),
+        id=PaymentId(transfer.id),
+        now_ms=now_ms,
+        valid_for_ms=transfer.valid_until_ms - now_ms,
+        settle_by_ms=max(now_ms, earliest_ms) + QUEUED_FOR_MS,
+        options=InstructionOption.MAY_QUEUE,
+        priority=priority_of(priority),
+        earliest_ms=earliest_ms,
+    )
+
+
+def _next_opening_ms(calendar: CalendarRecord, now_ms: int) -> int:
+    """Return when interbank payments are next accepted, or 0 if they are accepted now."""
+    day, phase = calendar.day_at(now_ms), calendar.phase_at(now_ms)
+    if day is None or phase not in (Phase.CLOSED, Phase.AFTER_INTERBANK_CUTOFF):
+        return 0
+    if phase is Phase.CLOSED:
+        return day.open_ms
+    next_day = calendar.day_at(day.close_ms)
+    return day.close_ms if next_day is None else next_day.open_ms
+
+
+def offer_to_queue(look: ReadSnapshot, viewer: Viewer, payment: KnownPayment) -> QueueOffer | None:
+    """Return the offer to queue a rejected payment, or None if a queue would not help.
+
+    A payment with a message or a payment request must be sent again from its source. The form's
+    idempotency keys are derived from the rejected payment, so accepting the offer twice pays once.
+    """
+    payee, asset, amount_minor = payment.payee, payment.asset, payment.asked_minor
+    is_plain = payment.kind in (TRANSFER, PAYMENT) and payment.request is None
+    if not is_plain or payment.reason not in _QUEUE_WOULD_HELP:
+        return None
+    if payee is None or asset is None or amount_minor is None:
+        return None
+    if not can_queue(look, viewer, payment.payer.account):
+        return None
+    fields = {
+        "payer": payment.payer.account.hex(),
+        "payee": payee.account.hex(),
+        "amount": format_amount(amount_minor, asset.exponent),
+        "asset": asset.code,
+        "priority": "normal",
+        "occasion": payment.id.hex(),
+    }
+    is_short = payment.reason is RejectReason.INSUFFICIENT_FUNDS
+    was_blocked = is_short and _was_behind_queue(look, payment, asset.code, amount_minor)
+    return QueueOffer(f"/pay?{urlencode(fields)}", _BEHIND_QUEUE if was_blocked else None)
+
+
+def _was_behind_queue(
+    look: ReadSnapshot, payment: KnownPayment, code: str, amount_minor: int
+) -> bool:
+    """Return whether the payer had the funds for a payment while another one was queued."""
+    payer, asset = account_number(look, payment.payer.account), asset_number(look, code)
+    position, waits = payment.place.position, look.tables.waits.c
+    if running_totals_at(look, payer, asset, position).balance_minor < amount_minor:
+        return False
+    queued = select(waits.position).where(
+        waits.payer == payer,
+        or_(waits.ended.is_(None), waits.ended > position),
+        waits.position < position,
+        waits.asset == asset,
+        waits.state == int(PendingState.QUEUED),
+    )
+    return look.connection.scalar(queued.limit(1)) is not None
