@@ -144,3 +144,15 @@ EVIDENCE_BYTES_PER_ANSWER_MAX = 1024 * 1024
 """Maximum JSON size of the evidence in one response, unless the first document alone is larger.
 Enough for 1,000 documents from epoch 0 or 250 from epoch 1.
 """
+
+OUTDATED_CLIENTS_PER_BANK_MAX = 64
+"""Maximum outdated clients recorded per bank, about 20 kB. The least recent is evicted first."""
+
+OUTDATED_CLIENTS_PER_ANSWER_MAX = 1_000
+"""Maximum outdated clients in one response, which then takes about 200 kB."""
+
+OUTDATED_CLIENT_AGE_MS_MAX = 7 * 86_400_000
+"""How long an outdated client is reported after its last request. It covers weekly batch jobs."""
+
+CLIENT_SUBJECT_LENGTH_MAX = 128
+"""Maximum characters recorded of an outdated client's subject, which limits the memory used."""

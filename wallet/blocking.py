@@ -213,6 +213,8 @@ class BlockingWallet:
     restrict = _blocking(Wallet.restrict)
     lift = _blocking(Wallet.lift)
     link_customer = _blocking(Wallet.link_customer)
+    replace_seed = _blocking(Wallet.replace_seed)
+    has_public_seed = _blocking(Wallet.has_public_seed)
     plan_seizure = _blocking(Wallet.plan_seizure)
     seize = _blocking(Wallet.seize)
     endorse = _blocking(Wallet.endorse)
@@ -222,6 +224,7 @@ class BlockingWallet:
     plan_change = _blocking(Wallet.plan_change)
     change = _blocking(Wallet.change)
     level = _blocking(Wallet.level)
+    list_outdated_clients = _blocking(Wallet.list_outdated_clients)
     ready = _blocking(Wallet.ready)
     raise_level = _blocking(Wallet.raise_level)
 

@@ -9,6 +9,8 @@ import typer
 from tallystick.cli.doctor.findings import Finding, Verdict
 from tallystick.cli.options import Json, settings_of
 from tallystick.cli.output import print_result
+from tallystick.wallet.cli.options import HERE
+from tallystick.wallet.cli.wallet_factory import WalletOptions
 
 DATA = Path("/var/lib/tallystick")
 """The data directory that is checked when no configuration is given."""
@@ -29,6 +31,18 @@ def doctor(
             "--network", help="Path to network.json, to also check that every bank has books."
         ),
     ] = None,
+    bank: Annotated[
+        str,
+        typer.Option(
+            "--as",
+            help="Also check that this bank has replaced its root account's public seed, using "
+            "its token from the network directory.",
+        ),
+    ] = "",
+    token_file: Annotated[
+        Path | None,
+        typer.Option("--token-file", help="Like --as, with the bank's token from this file."),
+    ] = None,
 ) -> None:
     """Check whether this machine is ready to run a node, and suggest a fix for each problem.
 
@@ -40,6 +54,12 @@ def doctor(
         from tallystick.cli.doctor.books_shards import diagnose_shards
 
         findings.append(diagnose_shards(network))
+    if bank or token_file is not None:
+        from tallystick.cli.doctor.account_seeds import diagnose_seeds
+
+        findings += diagnose_seeds(WalletOptions(network or HERE, bank, token_file=token_file))
+    elif network is not None or config is not None:
+        typer.echo("Pass --as or --token-file to also check your root account's seed.", err=True)
     worst = max(finding.verdict for finding in findings)
     document = {
         "verdict": worst.name.lower(),

@@ -43,6 +43,9 @@ function kind(number, name, own) {
   return struct(name, { ...COMMON, ...own, witnesses: list(WITNESS, 0, 16) }, number);
 }
 
+/** The newest protocol level that this release understands. Clients state it in each request. */
+export const CLIENT_LEVEL = 7;
+
 export const TRANSACTIONS = {
   OPEN_ACCOUNT: kind(1, "OpenAccount", {
     keys: list(KEY, 1, 10),

@@ -12,6 +12,7 @@ import { connect } from "node:tls";
 import { keccak_256 } from "@noble/hashes/sha3.js";
 
 import { toHex } from "./bytes.js";
+import { CLIENT_LEVEL } from "./kinds.js";
 import { Network } from "./network.js";
 import { Refused } from "./refused.js";
 
@@ -84,7 +85,7 @@ function pinned({ name, url, tls_key_hash: pin }, token) {
       done(new Error(`the TLS key of ${name} does not match network.json`));
     });
   };
-  const headers = { Authorization: `Bearer ${token}` };
+  const headers = { Authorization: `Bearer ${token}`, "Tallystick-Level": String(CLIENT_LEVEL) };
   return (method, path, body, abandoned) => {
     let timer;
     return new Promise((resolve, reject) => {

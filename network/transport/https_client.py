@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from tallystick.network.transport.tls import NO_CHECK_TIME
+from tallystick.network.wire.client_level import LEVEL_HEADERS
 
 
 class BadHttpResponse(ConnectionError):
@@ -60,7 +61,8 @@ class HttpsClient:
                 self.host, self.port, timeout=self.timeout_s, context=self.context
             )
             with closing(connection):
-                connection.request(method, path, body, {**authorization, **(headers or {})})
+                all_headers = {**LEVEL_HEADERS, **authorization, **(headers or {})}
+                connection.request(method, path, body, all_headers)
                 yield connection.getresponse()
         except http.client.HTTPException as error:
             raise BadHttpResponse(str(error)) from error

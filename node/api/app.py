@@ -50,6 +50,7 @@ HANDLERS: Final[Mapping[str, Handler]] = MappingProxyType(
         "consistency": checkpoints.consistency,
         "links": checkpoints.links,
         "status": status_handlers.status,
+        "clients": status_handlers.list_clients,
         "why_stalled": diagnostics.why_stalled,
         "hand_over": status_handlers.hand_over,
         "ready": status_handlers.ready,

@@ -22,6 +22,7 @@ from tallystick.node.api.route_terms import (
 from tallystick.node.api.state_routes import STATE_ROUTES
 from tallystick.server import bounds
 from tallystick.server.auth.tokens import Scope
+from tallystick.server.http.client_levels import CLIENTS_ROUTE
 from tallystick.server.http.metrics import METRICS_READERS
 from tallystick.server.http.route import Route
 from tallystick.server.http.schemas import HealthResponse
@@ -267,6 +268,7 @@ ROUTES: tuple[Route, ...] = (
         "Get the node's status, including its height, view, peers and lag.",
         schemas.StatusResponse,
     ),
+    CLIENTS_ROUTE,
     Route(
         "why_stalled",
         "GET",

@@ -11,15 +11,17 @@ import structlog
 from aiohttp import web
 
 from tallystick.contracts.protocol_levels import LEVELS, NEWEST, level_digest
+from tallystick.network.proofs.governance_records import GOVERNOR, ROLE, role_key
 from tallystick.network.wire.errors import Refused, present
 from tallystick.network.wire.genesis import genesis_to_json
-from tallystick.network.wire.ids import NodeId
+from tallystick.network.wire.ids import NodeId, ParticipantId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.node.api import schemas
 from tallystick.node.api.dependencies import PARTS, ApiParts
 from tallystick.node.api.diagnostics import lag
 from tallystick.node.api.ports import StatusView
 from tallystick.server.auth.tokens import Scope
+from tallystick.server.http.client_levels import CLIENT_LEVELS
 from tallystick.server.http.metrics import metrics_response
 from tallystick.server.http.middleware import PRINCIPAL
 from tallystick.server.http.openapi import OPENAPI
@@ -103,6 +105,17 @@ async def status(request: web.Request) -> web.Response:
         ),
     )
     return web.Response(text=answer.model_dump_json(), content_type="application/json")
+
+
+async def list_clients(request: web.Request) -> web.Response:
+    """Respond with the recent clients of an older or unknown level that the caller may see."""
+    parts = request.app[PARTS]
+    reader, governor_bank = parts.node.reader, parts.network.genesis.governor
+    if (role := reader.record(role_key(GOVERNOR))) is not None:
+        holder = reader.account(ROLE.decode_own(role).holder)
+        governor_bank = ParticipantId(present(holder, "the governor has no account").participant)
+    clients = request.app[CLIENT_LEVELS].list_for(request[PRINCIPAL], governor_bank)
+    return web.Response(text=clients.model_dump_json(), content_type="application/json")
 
 
 async def hand_over(request: web.Request) -> web.Response:

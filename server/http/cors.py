@@ -9,10 +9,14 @@ from typing import Final
 
 from aiohttp import hdrs, web
 
+from tallystick.network.wire.client_level import LEVEL_HEADER
+
 _HEADERS: Final = {
     hdrs.ACCESS_CONTROL_ALLOW_ORIGIN: "*",
     hdrs.ACCESS_CONTROL_ALLOW_METHODS: "GET, HEAD, POST, PUT, DELETE",
-    hdrs.ACCESS_CONTROL_ALLOW_HEADERS: "Authorization, Content-Type, Last-Event-ID, X-Request-Id",
+    hdrs.ACCESS_CONTROL_ALLOW_HEADERS: (
+        f"Authorization, Content-Type, Last-Event-ID, X-Request-Id, {LEVEL_HEADER}"
+    ),
     hdrs.ACCESS_CONTROL_EXPOSE_HEADERS: "X-Request-Id, Retry-After",
     hdrs.ACCESS_CONTROL_MAX_AGE: "86400",
 }

@@ -28,6 +28,7 @@ from tallystick.server import bounds
 from tallystick.server.auth.tokens import Principal
 from tallystick.server.http import cors, request_ids
 from tallystick.server.http.access_control import AccessControl
+from tallystick.server.http.client_levels import CLIENT_LEVELS, ClientLevels
 from tallystick.server.http.connection import Connection, set_headers
 from tallystick.server.http.content_negotiation import EVENTS, accepts_event_stream
 from tallystick.server.http.credential_store import CredentialStore
@@ -88,6 +89,7 @@ def make_application(
     app = web.Application(middlewares=[_serve], client_max_size=bounds.BODY_BYTES_MAX)
     app[FRONT] = front
     app[PAGES] = set()
+    app[CLIENT_LEVELS] = ClientLevels()
     app[TABLE] = {(route.method, route.path): route for route in routes}
     invariant(len(app[TABLE]) == len(routes), "the route table has a duplicate method and path")
     for name in ("none", *(route.name for route in routes)):
@@ -142,6 +144,8 @@ async def _admitted(
     if principal is not None:
         await front.quotas.admit_request(principal.name, principal.participant, route.name)
         request[PRINCIPAL] = principal
+        if route.name != "metrics":
+            request.app[CLIENT_LEVELS].record_request(principal, request.headers)
         if isinstance(connection := request.protocol, Connection):
             connection.principal = principal.name
         if not route.lasts:

@@ -135,7 +135,7 @@ def questions(network: RealNetwork) -> Iterator[tuple[str, str]]:
             "/v1/blocks/1", "/v1/blocks/999999", "/v1/blocks/x",
             "/v1/incoming-findings", "/v1/incoming-findings?height=1", "/v1/records?name=incoming-findings",
             "/v1/blocks", "/v1/blocks?from=0", "/v1/blocks?from=1", "/v1/blocks?from=999999&wait_ms=1", "/v1/blocks?from=1&wait_ms=x", "/v1/evidence", "/v1/evidence?from=x",
-            "/v1/why-stalled", "/v1/status", "/v1/genesis", "/metrics", f"/v1/receipts/{place}",
+            "/v1/why-stalled", "/v1/status", "/v1/clients", "/v1/genesis", "/metrics", f"/v1/receipts/{place}",
             f"/v1/transactions/{place}", f"/v1/accounts/{payer}", f"/v1/accounts/{'ee' * 20}", "/v1/records?name=rules",
             f"/v1/accounts/{payer}/addresses/{payer}", f"/v1/accounts/{payer}/addresses/{'ee' * 20}?opened=1-0", f"/v1/accounts/{payer}/addresses/{'ee' * 20}?opened=x",
             "/v1/checkpoints/latest", "/v1/checkpoints/latest?form=note", "/v1/checkpoints/latest?form=x",

@@ -139,8 +139,10 @@ LEDGER_READS = {
         "GET /v1/evidence",
     ),
 }
+CLIENTS = {"GET /v1/clients": allow(INSTITUTIONS | {"operate"})}
 NODE = {
     **COMMON,
+    **CLIENTS,
     **LEDGER_READS,
     **INCOMING,
     "POST /v1/transactions": allow(SUBMITTERS - STRANGERS),
@@ -161,6 +163,7 @@ NODE = {
 }
 BOOKS_API = {
     **COMMON,
+    **CLIENTS,
     **rows(allow(NETWORK | CUSTOMER), "GET /v1/status", "GET /v1/genesis"),
     **rows(
         allow(READERS),
@@ -340,7 +343,7 @@ PAGES = {
 GATEWAY_USERS = {"gateway", "bank", "gateway's subject"}
 ACCESS: Mapping[str, Mapping[str, Row]] = {
     "node": NODE,
-    "observer": COMMON | rows(allow(SUPERVISORS), *LEDGER_READS) | INCOMING,
+    "observer": COMMON | rows(allow(SUPERVISORS), *LEDGER_READS, *CLIENTS) | INCOMING,
     "books": BOOKS_API | PAGES,
     "web3": {
         **rows(allow(READERS), "POST /", "POST /{token}"),

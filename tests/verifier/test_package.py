@@ -17,9 +17,11 @@ import pytest
 import javascript
 import verifier
 from tallystick import LocalSigner
+from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.network.proofs.json_format import receipt_from_bytes, receipt_to_bytes
 from tallystick.network.proofs.verifier import verify_receipt
 from tallystick.network.wire.genesis import genesis_to_json
+from tallystick.server.http.client_levels import read_stated_level
 from tallystick.testing import RunningNetwork, running_network
 from tallystick.wallet.core.payment_request import PaymentRequest
 from vectors.examples import Network, example_payment
@@ -93,6 +95,37 @@ def test_the_three_lines_of_its_readme_pay_a_request_once(
         assert python.pay_request(text).settled_before  # type: ignore[union-attr]
         receipt = receipt_from_bytes(first["receipt"].encode())
         assert verify_receipt(receipt, network.file.genesis, payee=shop.account, amount="12.50").ok
+
+
+STATES_ITS_LEVEL = """
+import { open as openInNode } from "tallystick";
+import { open as openInBrowser } from "./node_modules/tallystick/browser.mjs";
+import { readFileSync } from "node:fs";
+const [request, account] = process.argv.slice(2);
+await (await openInNode("tallystick-demo", { as: "bank-d" })).payRequest(request);
+globalThis.fetch = async (_, { headers }) => {
+  console.log(JSON.stringify(headers));
+  process.exit(0);
+};
+const genesis = readFileSync("tallystick-demo/genesis.json", "utf8");
+const options = { genesis, nodes: ["https://node.invalid"], token: "t", secret: "11".repeat(32), account };
+await (await openInBrowser(options)).payRequest(request);
+"""
+
+
+def test_requests_state_the_newest_level_in_node_and_in_browsers(
+    app: Path, network: RunningNetwork
+) -> None:
+    (app / "level.js").write_text(STATES_ITS_LEVEL)
+    with network.blocking_wallet("bank-b") as shop, network.blocking_wallet("bank-d") as bank:
+        request = str(shop.request("1.00", "USD", "order-level"))
+        headers = json.loads(run("node", "level.js", request, bank.account.hex(), folder=app))
+        report = bank.list_outdated_clients(NEWEST)
+    assert report.since_ms is not None
+    assert report.clients == ()
+    assert read_stated_level(headers) == NEWEST
+    # The CORS policy of earlier releases allows no other header.
+    assert headers.keys() <= {"Accept", "Authorization", "Content-Type"}
 
 
 TRIES = """

@@ -35,6 +35,28 @@ class ControlQueriesMixin(GovernanceMixin):
         self._check_open()
         return await read_controls(self.reader, self.checker, account_from(account))
 
+    async def has_public_seed(self, account: AccountId | str) -> bool:
+        """Return whether an account still has a seed from the genesis file, verified by proofs.
+
+        Other banks can work out the balances of such an account until `replace_seed` is called.
+        The token must be that of the account's bank or a supervisor.
+
+        Args:
+            account: The account to query. Only root accounts start with a public seed.
+
+        Returns:
+            True if the account's current seed is in the genesis file.
+
+        Raises:
+            NotSent: `account` is malformed.
+            NotFound: The account does not exist.
+            Denied: The token is invalid or may not read this data.
+            Untrusted: No node returned a valid proof.
+            Unreachable: No node responded.
+        """
+        key = (await self.controls(account)).proof.controls.key
+        return any(key.endswith(bank.seed) for bank in self.network.genesis.participants)
+
     async def review_change(self, change: Change | ChangePolicy) -> PlannedChange:
         """Describe a change that another person prepared, next to the values that it replaces.
 

@@ -1,4 +1,4 @@
-"""`Wallet` methods for restrictions, customers, seizures and endorsements (protocol level 4).
+"""`Wallet` methods for restrictions, customers, seizures, endorsements and account seeds.
 
     await bank.restrict(account, RestrictionFlag.NO_DEBITS)
     await bank.lift(account)
@@ -6,6 +6,7 @@
 The ledger enforces who may send each transaction. `core.control_builder` builds them.
 """
 
+import secrets
 from collections.abc import Sequence
 from decimal import Decimal
 
@@ -13,7 +14,14 @@ from tallystick.network.proofs.governance_records import ROLE, replaced
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.ids import AccountId, PaymentId, TxDigest
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.network.wire.transactions import NO_ACCOUNT, NewRole, Seize, Subject, Transaction
+from tallystick.network.wire.transactions import (
+    NO_ACCOUNT,
+    NewRole,
+    ReplaceSeed,
+    Seize,
+    Subject,
+    Transaction,
+)
 from tallystick.network.wire.transactions.controls import RestrictionFlag
 from tallystick.wallet._api.control_queries import ControlQueriesMixin
 from tallystick.wallet._api.governance import PlannedChange
@@ -21,7 +29,7 @@ from tallystick.wallet.argument_checks import account_from, id_from, millisecond
 from tallystick.wallet.core import control_builder, hold_builder
 from tallystick.wallet.core.control_builder import ALL_FLAGS, hash_from
 from tallystick.wallet.core.outcomes import Outcome
-from tallystick.wallet.core.tx_builder import Parts
+from tallystick.wallet.core.tx_builder import Parts, envelope_of
 from tallystick.wallet.errors import NotSent
 
 Hash = bytes | str
@@ -168,6 +176,39 @@ class ControlsMixin(ControlQueriesMixin):
                 id=id_from(id),
                 now_ms=self._time_ms(),
             )
+        return await self._sign_and_send(draft, id is not None, "final", timeout_s)
+
+    async def replace_seed(
+        self,
+        *,
+        holder: AccountId | str | None = None,
+        id: PaymentId | str | None = None,  # noqa: A002  # same keyword as in `pay`
+        timeout_s: float | None = None,
+    ) -> Outcome:
+        """Replace the secret seed that hides an account's balances and findings from other banks.
+
+        Every bank must do this once for its root account, whose first seed is in the genesis
+        file. Pending payments, limits and restrictions are unaffected. The new seed can be derived
+        from the receipt, so do not share the receipt. Requires protocol level 7.
+
+        Args:
+            holder: The account to change. Defaults to the wallet's account. A bank's root account
+                may change any account of that bank.
+            id: The idempotency key, as in `pay`. Random by default.
+            timeout_s: The maximum time to wait, in seconds.
+
+        Returns:
+            `Settled`, `Rejected` or `Expired`.
+
+        Raises:
+            NotSent: An argument is invalid. Nothing was sent.
+            NotAccepted: The validators refused the transaction before ordering it.
+            OutcomeUnknown: The transaction may still settle. Pass the error to `resolve`.
+        """
+        with refusing():
+            holder_id = self.account if holder is None else account_from(holder)
+            envelope = envelope_of(self.terms, self.account, id_from(id), self._time_ms(), None)
+        draft = ReplaceSeed(*envelope, holder_id, secrets.token_bytes(16))
         return await self._sign_and_send(draft, id is not None, "final", timeout_s)
 
     async def plan_seizure(

@@ -22,6 +22,7 @@ from tallystick.wallet.history.client import BooksClient, When, moment_text
 from tallystick.wallet.history.entries import Entry, Statement
 from tallystick.wallet.history.incoming import Incoming
 from tallystick.wallet.reads.node_reader import Balance, NodeStatus, Reader
+from tallystick.wallet.reads.outdated_clients import OutdatedClients, read_outdated_clients
 from tallystick.wallet.reads.protocol_level import NetworkLevel, ask_ready, network_level
 from tallystick.wallet.reads.reserved_funds import with_reserved
 from tallystick.wallet.transport.endpoints import Endpoints
@@ -393,6 +394,21 @@ class QueriesMixin:
         """
         self._check_open()
         return network_level(await self.status(), await self._members_now())
+
+    async def list_outdated_clients(self, level: int) -> OutdatedClients:
+        """Return the recent clients of the nodes and books that may not understand a level.
+
+        A bank's token lists only that bank's clients. The governor's token lists all of them.
+
+        Args:
+            level: The protocol level to upgrade to.
+
+        Returns:
+            The clients that stated an older level or none in the last seven days. A server that
+            fails or refuses is named in `OutdatedClients.gaps` instead of raising an error.
+        """
+        self._check_open()
+        return await read_outdated_clients(self.endpoints, self.network, level)
 
     async def ready(self, level: int, given: Sequence[ReadyAnswer] = ()) -> Readiness:
         """Collect a signed statement from each validator that its software supports a protocol

@@ -1,5 +1,5 @@
 """The `tallystick account` and `tallystick issue` commands: open and inspect accounts, replace
-their keys, and issue assets.
+their keys and seeds, and issue assets.
 """
 
 from dataclasses import replace
@@ -106,6 +106,35 @@ def replace_keys(
         keys = [_key(text) for text in key]
         return await wallet.replace_keys(
             keys, threshold, holder=holder or None, id=sender.id, timeout_s=sender.timeout_s
+        )
+
+    sender.send(call)
+
+
+@app.command("replace-seed")
+@grouped
+def replace_seed(
+    holder: Annotated[
+        str,
+        typer.Option(
+            metavar="ACCOUNT",
+            help="Account whose seed to replace. Defaults to your own. To replace the seed of "
+            "another account at your bank, sign as the bank's root account.",
+        ),
+    ] = "",
+    *,
+    sender: Sending,
+) -> None:
+    """Replace the secret seed that hides an account's balances from other banks.
+
+    Every bank runs this once for its root account, whose first seed is in the genesis file.
+    Pending payments are unaffected. Keep the receipt and any approval file within your bank.
+    Requires protocol level 7.
+    """
+
+    async def call(wallet: "Wallet") -> "Outcome":
+        return await wallet.replace_seed(
+            holder=holder or None, id=sender.id, timeout_s=sender.timeout_s
         )
 
     sender.send(call)

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from tallystick.common.atomic_files import check_writable, write_output
-from tallystick.network.wire.transactions import Instruction
+from tallystick.network.wire.transactions import Instruction, RaiseLevel, ReplaceSeed
 from tallystick.wallet.cli.change_replay import DAYS, Days, replay_document, replay_lines
 from tallystick.wallet.cli.governance import describe_transaction_change
 from tallystick.wallet.cli.instruction_output import leg_text
@@ -29,6 +29,7 @@ from tallystick.wallet.cli.options import (
     Timeout,
 )
 from tallystick.wallet.cli.outcome_output import payment_document
+from tallystick.wallet.cli.outdated_clients import warn_of_outdated_clients
 from tallystick.wallet.cli.output import (
     escape_controls,
     moment,
@@ -36,6 +37,7 @@ from tallystick.wallet.cli.output import (
     show_json,
     show_pairs,
 )
+from tallystick.wallet.cli.protocol_upgrade import report_next_steps
 from tallystick.wallet.cli.submission import send
 from tallystick.wallet.cli.wallet_factory import WalletOptions
 from tallystick.wallet.errors import BadFile
@@ -105,7 +107,12 @@ def send_(file: File, reader: Reader, timeout: Timeout = TIMEOUT_S, json: Json =
         await wallet.check_endorsement(signed)
         # An authorization or the first side of a deal can stay pending for days.
         wait: Wait = "ordered" if isinstance(signed, Instruction) else "final"
-        return await wallet.send(signed, wait=wait, timeout_s=timeout)
+        if isinstance(signed, RaiseLevel):
+            await warn_of_outdated_clients(wallet, signed.level)
+        outcome = await wallet.send(signed, wait=wait, timeout_s=timeout)
+        if outcome and isinstance(signed, RaiseLevel):
+            await report_next_steps(wallet, signed.level)
+        return outcome
 
     send(reader, call, json, key=False)
 
@@ -166,6 +173,8 @@ def _show(approval: "Approval", wallet: "Wallet", json: bool) -> None:
     fields |= payment_document(encode(approval.transaction), terms)
     for unsaid in ("chain", "lane", "witnesses", "amount_minor", "uetr"):
         fields.pop(unsaid, None)
+    if isinstance(approval.transaction, ReplaceSeed):
+        del fields["seed"]  # a secret, which must not reach a terminal log
     signers = [key.hex() for key, _ in approval.signatures]
     said = {
         "threshold": approval.threshold,

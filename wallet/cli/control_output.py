@@ -1,11 +1,17 @@
-"""Text and JSON output for the transactions and findings of protocol level 4."""
+"""Text and JSON output for the transactions and findings of controls."""
 
 from typing import Any
 
 from tallystick.network.proofs.aml_findings import DECISIONS
 from tallystick.network.proofs.receipts import Receipt, Receipt2
 from tallystick.network.wire.digest import ZERO
-from tallystick.network.wire.transactions import NO_ACCOUNT, LinkCustomer, Restrict, Seize
+from tallystick.network.wire.transactions import (
+    NO_ACCOUNT,
+    LinkCustomer,
+    ReplaceSeed,
+    Restrict,
+    Seize,
+)
 from tallystick.wallet.core.change_description import grouped_amount
 from tallystick.wallet.core.tx_builder import Terms
 
@@ -13,10 +19,14 @@ FIRST_CONTROL_RULE = 100
 """Findings with lower rule numbers come from the rules of protocol levels 1 to 3."""
 
 
-def describe_control(signed: LinkCustomer | Restrict | Seize, terms: Terms) -> list[str]:
+def describe_control(
+    signed: LinkCustomer | ReplaceSeed | Restrict | Seize, terms: Terms
+) -> list[str]:
     """Describe what a transaction asks for. The sentences do not say whether it settled."""
     from tallystick.contracts.aml.explanations import restrictions_text
 
+    if isinstance(signed, ReplaceSeed):
+        return [f"Replace the secret seed of account {signed.holder.hex()}."]
     if isinstance(signed, LinkCustomer):
         heading = f"Permanently link these accounts to customer {signed.customer.hex()}:"
         return [heading, *(f"  {each.hex()}" for each in signed.holders)]

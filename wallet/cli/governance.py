@@ -136,7 +136,9 @@ def describe_transaction_change(
 
     if isinstance(transaction, kinds.Change | kinds.ChangePolicy):
         yield from describe_change(transaction, terms, Names(genesis))
-    elif isinstance(transaction, kinds.LinkCustomer | kinds.Restrict | kinds.Seize):
+    elif isinstance(
+        transaction, kinds.LinkCustomer | kinds.ReplaceSeed | kinds.Restrict | kinds.Seize
+    ):
         yield from describe_control(transaction, terms)
     elif isinstance(transaction, kinds.ManageQueue | kinds.SetCalendar | kinds.ExtendDay):
         yield from describe_queue_change(transaction)

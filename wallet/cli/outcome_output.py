@@ -20,6 +20,7 @@ from tallystick.network.wire.transactions import (
     ManageQueue,
     MovesMoney,
     Redeem,
+    ReplaceSeed,
     Resolve,
     Restrict,
     Ruling,
@@ -138,7 +139,7 @@ def payment_document(raw: bytes, terms: Terms, moved_minor: int | None = None) -
         return {"unknown_kind": kind}
     signed = decode(raw)
     document = {"account": signed.account.hex(), "id": signed.id.hex(), "uetr": uetr_of(signed.id)}
-    if isinstance(signed, Change | ChangePolicy | LinkCustomer | Restrict | Seize):
+    if isinstance(signed, Change | ChangePolicy | LinkCustomer | ReplaceSeed | Restrict | Seize):
         if isinstance(signed, Change | ChangePolicy):
             said = list(describe_change(signed, terms, Names(None)))
         else:

@@ -17,6 +17,11 @@ from tallystick.wallet.cli.control_reports import closing_change_file
 from tallystick.wallet.cli.option_groups import grouped
 from tallystick.wallet.cli.options import Force, Json, Reader
 from tallystick.wallet.cli.outcome_output import exit_of, outcome_document, show_outcome
+from tallystick.wallet.cli.outdated_clients import (
+    clients_document,
+    describe_clients,
+    warn_of_outdated_clients,
+)
 from tallystick.wallet.cli.output import (
     DONE,
     NO,
@@ -38,6 +43,7 @@ if TYPE_CHECKING:
     from tallystick.wallet.core.outcomes import Outcome
     from tallystick.wallet.core.signed_transaction import Signed
     from tallystick.wallet.core.upgrade_readiness import Readiness, ReadyAnswer
+    from tallystick.wallet.reads.outdated_clients import OutdatedClients
     from tallystick.wallet.reads.protocol_level import NetworkLevel, NodeLevel
 
 app = typer.Typer(
@@ -123,6 +129,40 @@ def ready(
     raise typer.Exit(DONE if found.enough else NO)
 
 
+@app.command()
+@grouped
+def clients(
+    level: Annotated[
+        int | None,
+        typer.Argument(min=2, max=65_535, help="A protocol level. Defaults to the latest."),
+    ] = None,
+    *,
+    reader: Reader,
+    json: Json = False,
+) -> None:
+    """List the recent clients that state an older protocol level, or none.
+
+    Queries every node and books instance for the last seven days, or the time since it started. A
+    bank sees only its own clients, and the governor sees all. Exits with 1 if there are any, and
+    with 5 if no server lists its clients.
+    """
+    from tallystick.network.wire.client_level import CLIENT_LEVEL
+
+    async def call(wallet: "Wallet") -> "OutdatedClients":
+        return await wallet.list_outdated_clients(level or CLIENT_LEVEL)
+
+    with reporting_errors(json):
+        report = reader.run(call, key=False)
+        genesis = reader.wallet(key=False).network.genesis
+        if json:
+            show_json(clients_document(report, genesis))
+        else:
+            typer.echo("\n".join(describe_clients(report, genesis)))
+    if report.since_ms is None:
+        raise typer.Exit(UNREACHABLE)
+    raise typer.Exit(NO if report.clients else DONE)
+
+
 @app.command("raise")
 @grouped
 def raise_(
@@ -142,6 +182,9 @@ def raise_(
     undone. If too few validators are ready for a level, the command lists the missing ones and
     exits with 1 without sending that upgrade.
 
+    The command first warns about recent clients that may not understand the new level, but does
+    not stop for them. Run `network level clients` beforehand to see the same list.
+
     With `--latest`, the command exits with 0 if the network is already at the latest level. If you
     combine `--latest` with `--approvals`, the command prepares only the upgrade to the next level.
     Run the command again after that upgrade has settled.
@@ -155,8 +198,10 @@ def raise_(
     async def call(wallet: "Wallet") -> "Outcome":
         if level is None:
             raise typer.Exit(await _upgrade_to_latest(wallet, _read(given), sender))
+        answers = _read(given)
+        await warn_of_outdated_clients(wallet, level)
         try:
-            return await _upgrade(wallet, level, _read(given), sender.id, sender.timeout_s)
+            return await _upgrade(wallet, level, answers, sender.id, sender.timeout_s)
         except ValidatorsNotReady as error:
             fail(error, sender.json, NO)
 
@@ -173,7 +218,6 @@ async def _upgrade(
     wallet: "Wallet", level: int, given: "Sequence[ReadyAnswer]", id_: str, timeout_s: float | None
 ) -> "Outcome":
     """Collect readiness signatures for `level`, send the upgrade and return its outcome."""
-    from tallystick.wallet._api.governance import CONTROLS_LEVEL
     from tallystick.wallet.core.outcomes import is_final
 
     found = await wallet.ready(level, given)
@@ -187,9 +231,25 @@ async def _upgrade(
         raise
     if is_final(outcome):
         kept.drop()
-    if outcome and level == CONTROLS_LEVEL:
-        await _report_avoidable_rules(wallet)
+    if outcome:
+        await report_next_steps(wallet, level)
     return outcome
+
+
+async def report_next_steps(wallet: "Wallet", level: int) -> None:
+    """Print to stderr what remains to be done after the upgrade to `level` has settled."""
+    from tallystick.wallet._api.governance import CONTROLS_LEVEL
+    from tallystick.wallet.core.upgrade_readiness import REPLACE_SEED_COMMAND, SEEDS_LEVEL
+
+    if level == CONTROLS_LEVEL:
+        await _report_avoidable_rules(wallet)
+    elif level == SEEDS_LEVEL:
+        typer.echo(
+            "Each bank must now replace its root account's seed, which is in the genesis file. "
+            "Until then, other banks can work out that account's balances and daily totals. Ask "
+            f"each bank to run: {REPLACE_SEED_COMMAND.format(bank='BANK')}",
+            err=True,
+        )
 
 
 async def _report_avoidable_rules(wallet: "Wallet") -> None:
@@ -215,6 +275,8 @@ async def _upgrade_to_latest(
     exit_code = DONE
     if current == latest and not sender.json:
         typer.echo(f"the network is already at the latest protocol level ({latest})")
+    if current < latest:
+        await warn_of_outdated_clients(wallet, latest)
     if current < latest and sender.who.approvals is not None:
         # Validators sign readiness only for the next level, so later upgrades cannot be prepared.
         then = "; run this command again after it has settled" if current + 1 < latest else ""

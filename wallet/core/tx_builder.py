@@ -44,6 +44,7 @@ from tallystick.network.wire.transactions import (
     RaiseLevel,
     Redeem,
     ReplaceKeys,
+    ReplaceSeed,
     Resolve,
     SetCalendar,
     Transaction,
@@ -62,6 +63,7 @@ T = TypeVar(
     ChangeMembers,
     ActivateSpare,
     ReplaceKeys,
+    ReplaceSeed,
     RaiseLevel,
     Change,
     Payment,
@@ -451,7 +453,7 @@ def _as_transfer(transaction: Transaction) -> Transaction:
 
 
 def _bare(transaction: Transaction) -> Transaction:
-    if isinstance(transaction, OpenAccount):
+    if isinstance(transaction, OpenAccount | ReplaceSeed):
         transaction = msgspec.structs.replace(transaction, seed=bytes(16))
     # after it settles, the same change replaces different values
     if isinstance(transaction, SetCalendar):

@@ -21,6 +21,10 @@ from tallystick.network.wire.transactions import Ready
 from tallystick.network.wire.vote_signing import ready_message
 from tallystick.wallet.errors import own_errors
 
+SEEDS_LEVEL: Final = 7
+"""The first protocol level at which an account's seed can be replaced."""
+REPLACE_SEED_COMMAND: Final = "tallystick account replace-seed --as {bank}"
+
 LEVEL_FEATURES: Final[Mapping[int, tuple[str, ...]]] = {
     2: (
         "AML limits, tiers of accounts, assets and roles can be changed while the network runs: `tallystick change`",

@@ -6,6 +6,7 @@ from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Any, Final
 
+from tallystick.network.wire.client_level import LEVEL_HEADERS
 from tallystick.network.wire.errors import OperationalError
 from tallystick.wallet.errors import Unreachable
 from tallystick.wallet.transport.endpoints import HttpAnswer, Timeouts
@@ -48,7 +49,7 @@ async def opened(
             aiohttp.ClientSession(trust_env=False, timeout=timeout) as session,
             session.get(
                 entry.url.rstrip("/") + path,
-                headers={**headers, **bearer},
+                headers={**headers, **bearer, **LEVEL_HEADERS},
                 allow_redirects=False,
                 ssl=pinned_context(entry.pins, credentials),
             ) as response,

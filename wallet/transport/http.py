@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Self
 
 import aiohttp
 
+from tallystick.network.wire.client_level import LEVEL_HEADERS
 from tallystick.wallet.transport.tls import Pinned
 
 if TYPE_CHECKING:
@@ -43,7 +44,7 @@ def open_session() -> aiohttp.ClientSession:
     """
     return aiohttp.ClientSession(
         connector=aiohttp.TCPConnector(limit=0, enable_cleanup_closed=True),
-        headers={"Accept": "application/json, application/problem+json"},
+        headers={"Accept": "application/json, application/problem+json", **LEVEL_HEADERS},
         cookie_jar=aiohttp.DummyCookieJar(),
         trust_env=False,
         response_class=PinnedResponse,

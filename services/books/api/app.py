@@ -64,6 +64,7 @@ HANDLERS: Final[Mapping[str, Handler]] = MappingProxyType(
         "account_stream": event_streams.stream,
         "stream": event_streams.stream,
         "status": status_handlers.status,
+        "clients": status_handlers.list_clients,
         "genesis": status_handlers.genesis,
         "healthz": status_handlers.healthz,
         "readyz": status_handlers.readyz,

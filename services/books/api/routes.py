@@ -9,6 +9,7 @@ from typing import Final
 
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.auth.tokens import Scope
+from tallystick.server.http.client_levels import CLIENTS_ROUTE
 from tallystick.server.http.metrics import METRICS_READERS
 from tallystick.server.http.openapi import REQUEST_ID, ApiDescription
 from tallystick.server.http.route import Route
@@ -309,6 +310,7 @@ ROUTES: tuple[Route, ...] = (
         schemas.Status,
         refusals=(RejectReason.NOT_READY,),
     ),
+    CLIENTS_ROUTE,
     Route(
         "genesis",
         "GET",

@@ -26,7 +26,7 @@ from tallystick.services.books.shard_access import foreign_bank, require_bank, r
 from tallystick.services.books.visibility import Viewer
 
 SAME_ON_EVERY_SHARD: Final = frozenset(
-    {"/v1/status", "/v1/genesis", "/metrics", "/v1/changes", "/v1/calendar"}
+    {"/v1/status", "/v1/clients", "/v1/genesis", "/metrics", "/v1/changes", "/v1/calendar"}
 )
 """The authenticated paths that depend on no bank's payments."""
 _INSTANCE_RECORDS: Final = ("/v1/access-log", "/access-log")

@@ -14,15 +14,19 @@ from zoneinfo import ZoneInfo
 from aiohttp import web
 from prometheus_client import CollectorRegistry, Gauge
 
+from tallystick.network.proofs.governance_records import GOVERNOR
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.genesis import chain_of, genesis_hash, genesis_to_json
+from tallystick.server.http.client_levels import CLIENT_LEVELS
 from tallystick.server.http.metrics import metrics_response
+from tallystick.server.http.middleware import PRINCIPAL
 from tallystick.server.http.openapi import OPENAPI
 from tallystick.services.books import queries, view_models
 from tallystick.services.books.api import schemas
 from tallystick.services.books.api.dependencies import BOOKS, BooksDependencies, viewer_in
 from tallystick.services.books.api.event_streams import STREAMS
 from tallystick.services.books.database import Database, SqliteDatabase
+from tallystick.services.books.queries.governance_changes import current_roles
 from tallystick.services.books.queries.holds import count_expiring_holds
 from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.sync.alerts import BooksAlertKind
@@ -159,6 +163,13 @@ async def status(request: web.Request) -> web.Response:
         ],
     )
     return web.Response(text=model.model_dump_json(), content_type="application/json")
+
+
+async def list_clients(request: web.Request) -> web.Response:
+    """Return the recent clients of an older or unknown level that the caller may see."""
+    governor, _ = (await request.app[BOOKS].books.ask(current_roles))[GOVERNOR]
+    clients = request.app[CLIENT_LEVELS].list_for(request[PRINCIPAL], governor.participant)
+    return web.Response(text=clients.model_dump_json(), content_type="application/json")
 
 
 async def genesis(request: web.Request) -> web.Response:

@@ -139,8 +139,8 @@ def _answer(stage: PagesStage, token: str, route: Route, url: str, body: bytes |
     return reply.status, re.sub(rb'"netted_minor": ?("\d+"|null)', b"", text)
 
 
-_PER_INSTANCE: Final = ("/v1/access-log", "/v1/cases/{number}/export")
-"""These contain hashes with a random salt, so only their status is compared."""
+_PER_INSTANCE: Final = ("/v1/access-log", "/v1/clients", "/v1/cases/{number}/export")
+"""These contain salted hashes or the instance's own clients, so only their status is compared."""
 
 
 @pytest.mark.parametrize(

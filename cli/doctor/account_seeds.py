@@ -1,0 +1,45 @@
+"""Checks that banks have replaced the public seeds of their root accounts."""
+
+from typing import TYPE_CHECKING, Final
+
+from tallystick.cli.doctor.findings import Finding, ok, unchecked_finding, warning_finding
+from tallystick.wallet.cli.wallet_factory import WalletOptions
+from tallystick.wallet.core.upgrade_readiness import REPLACE_SEED_COMMAND, SEEDS_LEVEL
+from tallystick.wallet.errors import Denied, WalletError
+
+if TYPE_CHECKING:
+    from tallystick.wallet.client import Wallet
+
+_ABOUT: Final = "root account seed"
+
+
+def diagnose_seeds(options: WalletOptions) -> list[Finding]:
+    """Return a finding for each bank whose root account the token may read."""
+    try:
+        return options.run(_check_readable_banks, key=False)
+    except WalletError as error:
+        return [unchecked_finding(_ABOUT, error.message, error.hint)]
+
+
+async def _check_readable_banks(wallet: "Wallet") -> list[Finding]:
+    level = (await wallet.level()).level
+    findings, refusal = [], ""
+    for bank in wallet.network.genesis.participants:
+        try:
+            is_public = await wallet.has_public_seed(wallet.terms.root_account(bank.id))
+        except Denied as error:
+            refusal = error.message
+        else:
+            findings.append(_describe_seed(bank.name, is_public, level))
+    return findings or [unchecked_finding(_ABOUT, refusal, "use a bank's token with read:own")]
+
+
+def _describe_seed(bank: str, is_public: bool, level: int) -> Finding:
+    about = f"{_ABOUT} of {bank}"
+    if not is_public:
+        return ok(about, "replaced")
+    remedy = REPLACE_SEED_COMMAND.format(bank=bank)
+    if level < SEEDS_LEVEL:
+        remedy = f"after the network's upgrade to protocol level {SEEDS_LEVEL}: {remedy}"
+    problem = "is in the genesis file, so other banks can work out its balances and daily totals"
+    return warning_finding(about, problem, remedy)

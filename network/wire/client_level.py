@@ -1,0 +1,14 @@
+"""The request header in which a client states the newest protocol level that it understands.
+
+Servers record it to warn before a protocol upgrade. It never changes a response.
+"""
+
+from typing import Final
+
+LEVEL_HEADER: Final = "Tallystick-Level"
+
+CLIENT_LEVEL: Final = 7
+"""The newest protocol level whose transactions, outcomes and reasons this release can read."""
+
+LEVEL_HEADERS: Final = {LEVEL_HEADER: str(CLIENT_LEVEL)}
+"""The headers that every client of this release sends to nodes and to the books service."""

@@ -1,0 +1,196 @@
+"""A network upgrades to level 7: the governor is warned of outdated clients, and a bank replaces
+its root account's public seed with only its own keys and token.
+"""
+
+import json
+import ssl
+import urllib.error
+import urllib.request
+from base64 import b64encode
+from collections.abc import Iterator
+from contextlib import chdir
+from itertools import product
+from pathlib import Path
+from string import Formatter
+from typing import Any
+
+import pytest
+from typer.testing import CliRunner, Result
+
+from localnet.network import wait_until
+from tallystick import LocalSigner, Settled
+from tallystick.__main__ import app
+from tallystick.network.proofs.aml_findings import blinds_for
+from tallystick.network.proofs.state_proof import blind_of
+from tallystick.network.wire.transactions import ReplaceSeed
+from tallystick.network.wire.transactions.codec import decode
+from tallystick.testing import RunningNetwork, running_network
+from tests.unit.cli.whole_command import have_whole_command
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture
+def network(tmp_path: Path) -> Iterator[RunningNetwork]:
+    """A network at level 6 with books, in whose directory the commands run."""
+    have_whole_command()
+    with running_network(tmp_path / "network", members=1) as running, chdir(running.folder):
+        running.raise_level(6)
+        running.start_books()
+        running.fund(running.account("bank-b"), "100.00")
+        yield running
+
+
+def run(command: str, exits: tuple[int, ...] = (0,)) -> Result:
+    result = CliRunner().invoke(app, command.split())
+    assert result.exit_code in exits, (result.output, result.exception)
+    return result
+
+
+def get(network: RunningNetwork, server: str, path: str, token: str) -> bytes:
+    """Send a request that states no level to "node" or "books", and return the response's body."""
+    entry = network.file.books[0] if server == "books" else network.file.endpoints[0]
+    folder = network.folder / ("books" if server == "books" else f"nodes/{entry.name}")
+    context = ssl.create_default_context(cafile=folder / "keys" / "tls.crt")
+    handlers = urllib.request.ProxyHandler({}), urllib.request.HTTPSHandler(context=context)
+    request = urllib.request.Request(entry.url + path, headers={"Authorization": f"Bearer {token}"})
+    try:
+        with urllib.request.build_opener(*handlers).open(request, timeout=60) as response:
+            return bytes(response.read())
+    except urllib.error.HTTPError as error:
+        with error:
+            return error.read()
+
+
+def seed_findings(options: str) -> list[dict[str, Any]]:
+    report = json.loads(run(f"doctor --json {options}", exits=(0, 1, 3)).stdout)
+    return [finding for finding in report["findings"] if "seed" in finding["about"]]
+
+
+def test_upgrade_warns_of_outdated_clients_by_subject(network: RunningNetwork) -> None:
+    def subjects(bank: str, exits: int) -> list[str]:
+        report = json.loads(run(f"network level clients --json --as {bank}", (exits,)).stdout)
+        return [client["subject"] for client in report["clients"]]
+
+    with network.blocking_wallet("bank-b") as bank:
+        assert bank.pay(network.account("bank-a"), "1.00", "USD")
+        bank.history()
+    assert subjects("central-bank", exits=0) == []
+    get(network, "node", "/v1/status", network.token("bank-a"))
+    get(network, "books", "/v1/status", network.token("bank-b"))
+    assert subjects("bank-b", exits=1) == ["token:bank-b"]
+    assert subjects("central-bank", exits=1) == ["token:bank-a", "token:bank-b"]
+
+    upgrade = run("network level raise 7 --as central-bank --json")
+    assert json.loads(upgrade.stdout)["outcome"] == "settled"
+    assert "bank-a (bank-a): unknown level" in upgrade.stderr
+    assert "bank-b (bank-b): unknown level" in upgrade.stderr
+    assert "not covered: regulator: it did not respond" in upgrade.stderr
+    assert "tallystick account replace-seed --as BANK" in upgrade.stderr
+
+
+def test_doctor_warns_until_bank_with_two_keys_replaces_its_seed(network: RunningNetwork) -> None:
+    (early,) = seed_findings("--as bank-b")
+    assert (early["about"], early["verdict"]) == ("root account seed of bank-b", "look")
+    assert "upgrade to protocol level 7" in early["do"]
+    assert "NOT_AT_THIS_LEVEL" in run("account replace-seed --as bank-b", (1, 2, 4)).output
+    network.raise_level(7)
+    (warning,) = seed_findings("--token-file tokens/bank-b.jwt")
+    assert warning["do"] == "tallystick account replace-seed --as bank-b"
+
+    with network.blocking_wallet("bank-b") as bank:
+        assert bank.replace_keys([network.signer(name).key for name in ("bank-b", "bank-a")], 2)
+    run("account replace-seed --as bank-b --approvals seed.json")
+    shown = json.loads(run("approval show seed.json --json").stdout)
+    assert "seed" not in shown["transaction"]
+    for keystore in ("bank-b", "bank-a"):
+        assert "Replace the secret seed" in run(f"approval sign seed.json --as {keystore}").stdout
+    assert Path("seed.json").stat().st_mode & 0o077 == 0
+    run("approval send seed.json --as bank-b")
+
+    assert [finding["verdict"] for finding in seed_findings("--as bank-b")] == ["ok"]
+    assert [finding["verdict"] for finding in seed_findings("--as bank-a")] == ["look"]
+    (unchecked,) = seed_findings("--token-file tokens/operator.jwt")
+    assert unchecked["says"].startswith("could not be checked")
+
+
+def test_repeated_replacement_has_no_second_effect_and_survives_restart(
+    network: RunningNetwork,
+) -> None:
+    network.raise_level(7)
+    with network.blocking_wallet("bank-b") as bank:
+        earlier = bank.pay(network.account("bank-a"), "1.00", "USD", id="before")
+        authorization = bank.authorize(network.account("bank-a"), "5.00", "USD")
+        first = bank.replace_seed(id="once")
+        key = bank.controls(bank.account).proof.controls.key
+        again = bank.replace_seed(id="once")
+    assert isinstance(first, Settled)
+    assert isinstance(again, Settled)
+    assert again.receipt.outcome == first.receipt.outcome
+    (node,) = (entry.name for entry in network.file.endpoints)
+    network.stop_node(node)
+    run(f"ledger verify --config nodes/{node}/node.toml --level execute")
+    network.start_node(node)
+    with network.blocking_wallet("bank-b") as bank, network.blocking_wallet("bank-a") as shop:
+        controls = bank.controls(bank.account)
+        assert (controls.proof.controls.key, controls.own.reserved) == (key, (("USD", 500),))
+        assert shop.capture(authorization)
+        replayed = bank.pay(network.account("bank-a"), "1.00", "USD", id="before")
+        assert replayed.receipt.findings == earlier.receipt.findings is not None
+
+
+def read_every_route(
+    network: RunningNetwork, server: str, token: str, values: dict[str, list[str]]
+) -> bytes:
+    """Return the responses of all GET routes that end, for all combinations of `values`."""
+    bodies = []
+    for template, methods in json.loads(get(network, server, "/openapi.json", ""))["paths"].items():
+        names = [name for _, name, _, _ in Formatter().parse(template) if name]
+        if "get" in methods and not template.endswith("/stream"):
+            for chosen in product(*(values.get(name, ["1"]) for name in names)):
+                path = template.format(**dict(zip(names, chosen, strict=True)))
+                bodies.append(get(network, server, path, token))
+    return b"".join(bodies)
+
+
+def test_no_route_shows_new_seed_to_another_bank_or_customer(network: RunningNetwork) -> None:
+    network.raise_level(7)
+    customer = network.open_account("bank-b", LocalSigner.generate())
+    with network.blocking_wallet("bank-b") as bank:
+        replacements = [bank.replace_seed(), bank.replace_seed(holder=customer)]
+        payment = bank.pay(network.account("bank-a"), "1.00", "USD")
+        proofs = [bank.controls(account).proof for account in (bank.account, customer)]
+        assert not bank.has_public_seed(bank.account)
+    outcomes = [outcome.receipt.outcome for outcome in (*replacements, payment)]
+    sent = [decode(outcome.receipt.transaction) for outcome in replacements]
+    assert all(isinstance(transaction, ReplaceSeed) for transaction in sent)
+    seeds = [proof.controls.key[-16:] for proof in proofs]
+    assert proofs[0].account.blind == blind_of(seeds[0], proofs[0].written_height)
+    assert payment.receipt.findings.blind == blinds_for([seeds[0] + outcomes[-1].digest])[0]
+    secrets = [*seeds, *(transaction.seed for transaction in sent)]
+    values = {
+        "account": [name.hex() for name in (bank.account, customer, network.account("bank-a"))],
+        "id": [outcome.id.hex() for outcome in outcomes],
+        "height": [str(outcome.height) for outcome in outcomes],
+        "place": [f"{outcome.height}-{outcome.index}" for outcome in outcomes],
+    }
+
+    def books_height() -> int:
+        return int(
+            json.loads(get(network, "books", "/v1/status", network.token("bank-b")))["height"]
+        )
+
+    wait_until(lambda: books_height() >= outcomes[-1].height, "the books lack the payment")
+
+    def secrets_shown_to(token: str, server: str) -> list[bytes]:
+        responses = read_every_route(network, server, token, values)
+        return [
+            secret
+            for secret in secrets
+            if any(form in responses for form in (secret, secret.hex().encode(), b64encode(secret)))
+        ]
+
+    for server in ("node", "books"):
+        assert secrets_shown_to(network.token("bank-b"), server)
+        assert secrets_shown_to(network.token("bank-a"), server) == []
+        assert secrets_shown_to(network.account_token("bank-b", customer), server) == []

@@ -1,0 +1,111 @@
+"""Asks the nodes and the books service which recent clients may not understand a protocol level.
+
+The responses are not verified. Each server reports only its own clients since it last started.
+"""
+
+import asyncio
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Annotated
+
+import msgspec
+
+from tallystick.wallet.errors import NotFound, WalletError
+from tallystick.wallet.transport.endpoints import Endpoint, Endpoints, Silent
+from tallystick.wallet.transport.network_file import EndpointEntry, NetworkFile
+from tallystick.wallet.transport.responses import read_json
+
+_TimeMs = Annotated[int, msgspec.Meta(ge=0, lt=2**47)]
+_OLDER_RELEASE = "its release does not record clients for this level"
+
+
+class OutdatedClient(msgspec.Struct, frozen=True):
+    """A client that stated an older protocol level, or none.
+
+    Attributes:
+        subject: `token:` and its token's subject, or `key:` and its client certificate's name.
+        participant: The number of its bank, or None if it belongs to none.
+        level: The level that it stated, or None if it stated none.
+        last_seen_ms: The time of its latest request, in Unix milliseconds.
+    """
+
+    subject: str
+    participant: int | None
+    level: int | None
+    last_seen_ms: _TimeMs
+
+
+@dataclass(frozen=True, slots=True)
+class OutdatedClients:
+    """The recent clients that may not understand a protocol level.
+
+    Attributes:
+        level: The protocol level.
+        clients: The clients, by bank and subject.
+        since_ms: The time since which all responding servers have recorded, or None if none did.
+        gaps: One message for each server whose clients are missing from the list, or may be.
+    """
+
+    level: int
+    clients: tuple[OutdatedClient, ...]
+    since_ms: int | None
+    gaps: tuple[str, ...]
+
+
+class _Response(msgspec.Struct, frozen=True):
+    level_newest: int
+    since_ms: _TimeMs
+    complete: bool
+    clients: tuple[OutdatedClient, ...]
+
+
+async def read_outdated_clients(
+    nodes: Endpoints, network: NetworkFile, level: int
+) -> OutdatedClients:
+    """Query every node and books instance directly, and merge their clients below `level`."""
+    entries: Sequence[EndpointEntry] = (
+        *network.endpoints,
+        *network.observers,
+        *network.books,
+        *network.book_shards,
+    )
+    servers = nodes.like(entries)
+    try:
+        responses = await asyncio.gather(*(_query(servers, server) for server in servers.all))
+    finally:
+        await servers.close()
+    gaps = [
+        f"{server.name}: {gap}"
+        for server, response in zip(servers.all, responses, strict=True)
+        if (gap := _describe_gap(response, level))
+    ]
+    received = [response for response in responses if isinstance(response, _Response)]
+    clients = [client for response in received for client in response.clients]
+    latest = {
+        (client.participant or 0, client.subject, client.level or 0): client
+        for client in sorted(clients, key=lambda client: client.last_seen_ms)
+        if client.level is None or client.level < level
+    }
+    since_ms = max((response.since_ms for response in received), default=None)
+    merged = tuple(latest[key] for key in sorted(latest))
+    return OutdatedClients(level, merged, since_ms, tuple(gaps))
+
+
+async def _query(servers: Endpoints, server: Endpoint) -> _Response | str:
+    """Return a server's response, or the reason why there is none."""
+    try:
+        return read_json(await servers.call(server, "GET", "/v1/clients"), _Response)
+    except Silent:
+        return "it did not respond"
+    except NotFound:
+        return _OLDER_RELEASE
+    except WalletError as error:
+        return error.message
+
+
+def _describe_gap(response: _Response | str, level: int) -> str | None:
+    if isinstance(response, str):
+        return response
+    if response.level_newest < level:
+        return _OLDER_RELEASE
+    return None if response.complete else "it has more outdated clients than it can list"
