@@ -51,6 +51,7 @@ if TYPE_CHECKING:
         WalletError,
     )
     from tallystick.wallet.history.entries import Entry, Statement
+    from tallystick.wallet.history.pending_events import PendingEvent
     from tallystick.wallet.keys.signers import LocalSigner, Signer
     from tallystick.wallet.payment_requests.status import RequestState, RequestStatus
     from tallystick.wallet.reads.node_reader import Balance
@@ -107,6 +108,7 @@ _HOMES = {
         "verify_receipt",
     ),
     "tallystick.wallet.history.entries": ("Entry", "Statement"),
+    "tallystick.wallet.history.pending_events": ("PendingEvent",),
     "tallystick.wallet.transport.network_file": ("NetworkFile", "load_genesis"),
     "tallystick.wallet.reads.node_reader": ("Balance",),
     "tallystick.wallet.transport.request_ids": ("request_id",),
@@ -151,6 +153,7 @@ __all__ = [
     "PaymentRequest",
     "Pending",
     "PendingDeal",
+    "PendingEvent",
     "QueuedPayment",
     "Receipt",
     "Received",

@@ -5,7 +5,7 @@ Its methods are derived from those of `Wallet`, so the two cannot drift apart.
 
 import asyncio
 import weakref
-from collections.abc import Callable, Coroutine, Iterator, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine, Iterator, Sequence
 from contextlib import suppress
 from datetime import timedelta
 from decimal import Decimal
@@ -29,6 +29,7 @@ from tallystick.wallet.errors import Closed, WalletError
 from tallystick.wallet.event_loop_thread import LoopThread, queued_on_caller
 from tallystick.wallet.history.entries import Entry
 from tallystick.wallet.history.incoming import Incoming
+from tallystick.wallet.history.pending_events import PendingEvent
 from tallystick.wallet.submission.bulk import BulkWait
 from tallystick.wallet.transport.app_token import AppToken
 from tallystick.wallet.transport.endpoints import PATIENCE, Timeouts
@@ -297,12 +298,22 @@ class BlockingWallet:
         payments = self.wallet.incoming(
             account, after=after, asset=asset, receipts=receipts, include_unknown=include_unknown
         )
+        yield from self._iterate(payments)
+
+    @_documented_as(Wallet.pending_events)
+    def pending_events(
+        self, account: AccountId | str | None = None, *, after: str | None = None
+    ) -> Iterator[PendingEvent]:
+        yield from self._iterate(self.wallet.pending_events(account, after=after))
+
+    def _iterate(self, stream: "Incoming | AsyncGenerator[Any]") -> Iterator[Any]:
+        """Yield the items of an asynchronous stream, and close it afterwards."""
         try:
-            while (payment := self._run(_next(payments), lasts=True)) is not None:
-                yield payment
+            while (item := self._run(_next(stream), lasts=True)) is not None:
+                yield item
         finally:
             with suppress(Closed):
-                self._run(payments.aclose())
+                self._run(_close_stream(stream))
 
     @_documented_as(Wallet.request)
     def request(
@@ -381,5 +392,9 @@ def _close(loop: LoopThread, wallet: Wallet) -> None:
         loop.close(wallet.close)
 
 
-async def _next(payments: Incoming) -> Entry | None:
-    return await anext(payments, None)
+async def _next(stream: AsyncIterator[T]) -> T | None:
+    return await anext(stream, None)
+
+
+async def _close_stream(stream: "Incoming | AsyncGenerator[Any]") -> None:
+    await stream.aclose()

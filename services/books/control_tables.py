@@ -148,6 +148,8 @@ def pending_tables(metadata: MetaData, generation: int) -> PendingTables:
     for name, keys in (("account", [columns.account]), ("bank", [columns.bank]), ("all", [])):
         index = f"parties_{name}_{generation}"
         Index(index, *keys, columns.position, sqlite_where=still, postgresql_where=still)
+        Index(f"parties_{name}_began_{generation}", *keys, columns.position)
+        Index(f"parties_{name}_ended_{generation}", *keys, columns.ended)
     mismatches = Table(
         f"mismatches_{generation}",
         metadata,

@@ -6,8 +6,9 @@ tables store it as one integer, which sorts in execution order.
 
 import re
 from dataclasses import dataclass
-from typing import Final
+from typing import Final, NamedTuple
 
+from tallystick.network.proofs.pending_events import EVENT_NUMBER_MAX
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 
@@ -19,6 +20,7 @@ INDEX_MAX: Final = 2**INDEX_BITS - 1
 """A position with this index sorts after every outcome in its block."""
 
 _TEXT = re.compile(r"([0-9]{1,13})-([0-9]{1,7})")
+_NUMBERED = re.compile(r"([0-9-]+)\.([0-9]{1,2})")
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -57,6 +59,38 @@ def parse_place(text: str) -> Place:
             "Invalid position. Use a block height and an index, such as 48210-17.",
         )
     return Place(height, index)
+
+
+class Cursor(NamedTuple):
+    """One of the entries or events at a ledger position, or by default the end of that position.
+
+    An entry's number is twice its leg, plus 1 for the payee.
+    """
+
+    place: Place
+    number: int = EVENT_NUMBER_MAX
+
+    @property
+    def is_whole(self) -> bool:
+        """Whether the cursor stands for everything at its position."""
+        return self.number == EVENT_NUMBER_MAX
+
+    @property
+    def last_complete(self) -> Place:
+        """The last position that has nothing after this cursor."""
+        return self.place if self.is_whole else place_at(self.place.position - 1)
+
+    def __str__(self) -> str:
+        """Format the cursor as clients see it, such as `48210-17` or `48210-17.3`."""
+        return str(self.place) if self.is_whole else f"{self.place}.{self.number}"
+
+
+def parse_cursor(text: str) -> Cursor:
+    """Parse a position with an optional number. Raises `Refused(BAD_REQUEST)` if malformed."""
+    numbered = _NUMBERED.fullmatch(text)
+    if numbered is None:
+        return Cursor(parse_place(text))
+    return Cursor(parse_place(numbered[1]), int(numbered[2]))
 
 
 def first_position_in(height: int) -> int:

@@ -12,7 +12,7 @@ from tallystick.network.proofs.aml_findings import Finding2
 from tallystick.network.proofs.receipts import Finding, Status
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import ALL_KIND_NAMES
-from tallystick.services.books.cursor import Place
+from tallystick.services.books.cursor import Cursor, Place
 from tallystick.services.books.payment_messages import PaymentMessage
 from tallystick.services.books.unknown_entries import EntryStatus
 from tallystick.wallet.core.marker_transactions import rejection_code
@@ -127,6 +127,15 @@ class Line(_GatewayDetails):
     """Whether this is a marker of the ISO 20022 gateway (see `markers`), and not a payment."""
     message: PaymentMessage | None = None
     """Set only where it was requested (`message_details.with_messages`)."""
+    side: int = 0
+    """Twice the leg, plus 1 for the payee."""
+    shares_place: bool = False
+    """Whether the account has further lines at this position, for other legs."""
+
+    @property
+    def cursor(self) -> Cursor:
+        """The line's own position."""
+        return Cursor(self.place, self.side)
 
     @property
     def paid_minor(self) -> int:

@@ -16,6 +16,8 @@ from urllib.parse import quote
 import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
+from tallystick.services.books.queries.pending_events import PendingEvent
+
 TYPE: Final = "tallystick.entry.v1"
 """The CloudEvents type. Fields may be added; any other change requires a new version number."""
 
@@ -146,8 +148,15 @@ def common_headers(source: str) -> tuple[Header, ...]:
     )
 
 
-def message_of(event: Event, common: tuple[Header, ...]) -> Message:
+def message_of(event: Event | PendingEvent, common: tuple[Header, ...]) -> Message:
     """Encode an event as a Kafka record."""
+    if isinstance(event, PendingEvent):
+        headers = dict(common) | {
+            "ce_id": f"{event.cursor.place}-{event.cursor.number}".encode(),
+            "ce_time": _time(event.time_ms),
+            "ce_type": f"tallystick.{event.type}.v1".encode(),
+        }
+        return Message(event.account.hex().encode(), _encode(event.document), [*headers.items()])
     entry = event.entry
     own = (("ce_id", event.id.encode()), ("ce_time", _time(entry.time_ms)))
     return Message(entry.account.encode(), _encode(entry), [*own, *common])

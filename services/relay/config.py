@@ -39,6 +39,10 @@ class RelayConfig:
     """The topic's audience. With `customers`, events contain only what the account holder may see.
     With `bank`, they also contain AML findings.
     """
+    events: tuple[Literal["payment", "authorization", "deal"], ...] = ("payment",)
+    """The kinds of events to publish. Those of authorizations and deals have their own CloudEvents
+    types, so add them only when every consumer checks the type.
+    """
     create_topics: bool = True
     """Whether to create missing topics."""
     partitions: int = 6
@@ -104,6 +108,8 @@ def _validation_errors(config: RelayConfig) -> list[str]:
         faults.append(
             f"topic: {config.topic!r} is invalid; use up to 200 letters, digits, '.', '_' and '-'"
         )
+    if not config.events:
+        faults.append("events must list one or more of: payment, authorization, deal")
     if config.partitions < 1:
         faults.append("partitions must be at least 1")
     if config.replicas < 1 and config.replicas != -1:

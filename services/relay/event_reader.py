@@ -13,13 +13,21 @@ from operator import itemgetter
 from typing import Any, Final
 
 from msgspec.structs import replace
-from sqlalchemy import select
+from sqlalchemy import select, true
 
 from tallystick.network.proofs.aml_findings import DECISIONS
+from tallystick.network.proofs.pending_events import EVENT_NUMBER_MAX
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.reason_codes import BY_NUMBER
 from tallystick.services.books import view_models
-from tallystick.services.books.cursor import INDEX_MAX, Place, last_position_in, place_at
+from tallystick.services.books.cursor import (
+    INDEX_MAX,
+    Cursor,
+    Place,
+    last_position_in,
+    parse_place,
+    place_at,
+)
 from tallystick.services.books.markers import is_marker_row
 from tallystick.services.books.queries.index_ranges import (
     PAYEE,
@@ -28,9 +36,16 @@ from tallystick.services.books.queries.index_ranges import (
     settled,
     side_range,
 )
+from tallystick.services.books.queries.index_scan import PositionSpan
 from tallystick.services.books.queries.limit_findings import finding_document
 from tallystick.services.books.queries.name_lookup import assets, parties
 from tallystick.services.books.queries.payment_refs import refunds_in, request_in
+from tallystick.services.books.queries.pending_events import (
+    PAYMENT,
+    PAYMENTS_ONLY,
+    PendingEvent,
+    pending_events,
+)
 from tallystick.services.books.queries.row_mapping import DETAILED
 from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.shard_access import check_service_bank
@@ -53,6 +68,7 @@ class EventFilter:
     """The bank whose accounts are published, or None for all banks."""
     for_bank: bool
     """True if the audience is the accounts' banks, False if it is the account holders."""
+    kinds: frozenset[str] = PAYMENTS_ONLY
 
     def shown(self, leg: int) -> frozenset[PaymentDetail]:
         """Return which payment details the topic's consumers may see in the payer's or the payee's
@@ -69,7 +85,7 @@ class EventFilter:
 class EventBatch:
     """A batch of events in ledger order."""
 
-    events: Sequence[Event]
+    events: Sequence[Event | PendingEvent]
     until: Place
     """The batch is complete up to this position."""
     until_ms: int
@@ -105,7 +121,7 @@ def events_after(
     ).scalar()
     until = newest if end is None else end
     found: list[Any] = []
-    for leg in (PAYER, PAYEE):
+    for leg in (PAYER, PAYEE) if PAYMENT in wanted.kinds else ():
         conditions = [] if leg == PAYER else [settled(look)]
         if wanted.participant is not None:
             account = rows.payer if leg == PAYER else rows.payee
@@ -115,7 +131,27 @@ def events_after(
         found += look.connection.execute(legs).columns(*_COLUMNS)
     found.sort(key=itemgetter(0, 1))
     time_ms = look.as_of.time_ms if end is None else _time_ms(look, place_at(end).height)
-    return EventBatch(_events(look, wanted, found), place_at(until), time_ms, look.as_of)
+    events: list[Event | PendingEvent] = [*_events(look, wanted, found)]
+    if pending := _pending_events(
+        look, wanted, PositionSpan(after.position + 1, until), payments_max
+    ):
+        events = sorted([*events, *pending], key=_cursor_of)
+    return EventBatch(events, place_at(until), time_ms, look.as_of)
+
+
+def _pending_events(
+    look: ReadSnapshot, wanted: EventFilter, span: PositionSpan, payments_max: int
+) -> Sequence[PendingEvent]:
+    """Return the authorization and deal events in a span of at most `payments_max` payments."""
+    bank = look.tables.pending.parties.c.bank
+    is_party = true() if wanted.participant is None else bank == wanted.participant
+    return pending_events(look, is_party, wanted.kinds, span, payments_max * EVENT_NUMBER_MAX).lines
+
+
+def _cursor_of(event: Event | PendingEvent) -> Cursor:
+    if isinstance(event, PendingEvent):
+        return event.cursor
+    return Cursor(parse_place(event.entry.place), event.leg)
 
 
 def _time_ms(look: ReadSnapshot, height: int) -> int:

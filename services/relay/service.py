@@ -65,7 +65,7 @@ async def _run(
         raise OperationalError(
             f"participant: there is no bank {config.participant}; the network's banks are {known}"
         )
-    wanted = EventFilter(config.participant, config.readers == "bank")
+    wanted = EventFilter(config.participant, config.readers == "bank", frozenset(config.events))
     owner = RelayIdentity(
         config.topic, genesis_hash(genesis).hex(), config.participant, config.readers, _own_name()
     )

@@ -5,7 +5,7 @@ Balances and records are proven. History comes from the books service, and each 
 verified against its receipt.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import AsyncGenerator, Callable, Sequence
 from pathlib import Path
 
 from tallystick.network.proofs.state_records import ProvenRecord, key_of
@@ -21,6 +21,7 @@ from tallystick.wallet.errors import BadFile, Closed, NotSent
 from tallystick.wallet.history.client import BooksClient, When, moment_text
 from tallystick.wallet.history.entries import Entry, Statement
 from tallystick.wallet.history.incoming import Incoming
+from tallystick.wallet.history.pending_events import PendingEvent
 from tallystick.wallet.reads.node_reader import Balance, NodeStatus, Reader
 from tallystick.wallet.reads.outdated_clients import OutdatedClients, read_outdated_clients
 from tallystick.wallet.reads.protocol_level import NetworkLevel, ask_ready, network_level
@@ -151,8 +152,8 @@ class QueriesMixin:
             limit: The maximum number of entries. The result can exceed it to complete the legs of
                 its last payment.
             newest_first: Whether to sort from newest to oldest.
-            before: A paging cursor: return only entries before this `Entry.place`.
-            after: A paging cursor: return only entries after this `Entry.place`.
+            before: A paging cursor: return only entries before this `Entry.cursor`.
+            after: A paging cursor: return only entries after this `Entry.cursor`.
             asset: Return only entries in this asset.
             counterparty: Return only payments with this account, or with the bank of this name.
             since: The start of the period, as a date such as "2026-12-24" or a time. A date without
@@ -321,9 +322,9 @@ class QueriesMixin:
         the stream does not report those funds as an incoming payment. The stream logs a warning
         for each entry that this SDK release cannot verify, and continues.
 
-        Your leg of a split or deal, and a capture, arrive as ordinary payments. An authorization is
-        not reported until it is captured. If one deal pays you several assets, their entries share
-        a `place` and differ in `leg`; the stream's own `place` advances only after the last.
+        Your leg of a split or deal, and a capture, arrive as ordinary payments. If one payment
+        brings you several assets, each has its own `place`. An authorization is not reported until
+        it is captured; see `pending_events`.
 
         Args:
             account: The account to query. Defaults to the wallet's account.
@@ -350,6 +351,37 @@ class QueriesMixin:
         self._check_open()
         wanted = self.account if account is None else account_from(account)
         return self.books.incoming(wanted, after, asset, receipts, include_unknown)
+
+    def pending_events(
+        self, account: AccountId | str | None = None, *, after: str | None = None
+    ) -> AsyncGenerator[PendingEvent]:
+        """Stream the beginning and the end of each authorization and deal to which an account is a
+        party. Each event is verified against its receipt.
+
+            async for event in wallet.pending_events(after="0"):
+                print(event.type, event.outcome.legs)
+
+        Any account can authorize a payment or propose a deal to you. Before you act on an event,
+        check the terms with `authorizations(request)` or `deal_status`. The stream reconnects
+        automatically. After an error, call this method again with the last event's `cursor`.
+
+        Args:
+            account: The account to query. Defaults to the wallet's account.
+            after: The `cursor` of the last event that you processed, "0" for all events, or None to
+                start when iteration begins.
+
+        Returns:
+            An endless iterator over the events, in ledger order. It raises the errors below.
+
+        Raises:
+            Untrusted: An event does not have a valid receipt.
+            BadFile: `network.json` lists no books service.
+            Denied: The token is invalid or may not read this account.
+            Unreachable: The books service did not respond.
+        """
+        self._check_open()
+        party = self.account if account is None else account_from(account)
+        return self.books.pending_events(party, after)
 
     async def status(self) -> list[NodeStatus]:
         """Query every node for its status.

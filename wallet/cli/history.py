@@ -4,7 +4,7 @@ incoming payments.
 
 import asyncio
 import sys
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import aclosing
 from dataclasses import replace
 from functools import partial
@@ -30,6 +30,7 @@ if TYPE_CHECKING:
     from tallystick.network.proofs.statement_file import ProvenStatement
     from tallystick.wallet.client import Wallet
     from tallystick.wallet.history.entries import Entry, Statement
+    from tallystick.wallet.history.pending_events import PendingEvent
 
 Asset = Annotated[
     str | None, typer.Option("--asset", help="Asset code, such as USD. Defaults to all assets.")
@@ -360,9 +361,15 @@ def watch(
         typer.Option(
             "--after",
             metavar="PLACE",
-            help="Start after the payment at this position. By default, only new payments are shown.",
+            help="Start after this place or cursor. By default, only new payments are shown.",
         ),
     ] = None,
+    pending: Annotated[
+        bool,
+        typer.Option(
+            "--pending", help="Show when authorizations and deals begin and end, instead."
+        ),
+    ] = False,
     holder: Holder,
     json: Json = False,
 ) -> None:
@@ -376,11 +383,9 @@ def watch(
             typer.echo(
                 f"waiting for payments of {wallet.account.hex()}; press Ctrl-C to stop", err=True
             )
-        async with aclosing(wallet.books.events(wallet.account, after)) as events:
-            async for each in events:
-                if each.is_marker and not json:
-                    continue
-                typer.echo(line_of(each, json))
+        async with aclosing(_watched_lines(wallet, after, pending, json)) as lines:
+            async for line in lines:
+                typer.echo(line)
                 sys.stdout.flush()
                 if getattr(sys.stdout, "lost", None) is not None:
                     return  # standard output was closed
@@ -388,6 +393,50 @@ def watch(
     who = replace(holder, account=which or holder.account)
     with reporting_errors(json):
         who.run(call, key=not who.account)
+
+
+async def _watched_lines(
+    wallet: "Wallet", after: str | None, pending: bool, json: bool
+) -> AsyncGenerator[str]:
+    if pending:
+        async with aclosing(wallet.pending_events(after=after)) as events:
+            async for event in events:
+                yield _format_pending_event(event, json)
+    else:
+        async with aclosing(wallet.books.events(wallet.account, after)) as entries:
+            async for entry in entries:
+                if json or not entry.is_marker:
+                    yield line_of(entry, json)
+
+
+def _format_pending_event(event: "PendingEvent", json: bool) -> str:
+    import msgspec
+
+    legs = [
+        {
+            "payer": leg.payer.hex(),
+            "payee": leg.payee.hex(),
+            "amount": str(leg.amount),
+            "asset": leg.asset,
+        }
+        for leg in event.outcome.legs
+    ]
+    if not json:
+        terms = "; ".join(
+            "{amount} {asset} from {payer} to {payee}".format_map(leg) for leg in legs
+        )
+        return f"{moment(event.time_ms)[:19]}  {event.type}  {terms}"
+    document = {
+        "type": event.type,
+        "cursor": event.cursor,
+        "time_ms": event.time_ms,
+        "payer": event.payer.hex(),
+        "id": event.outcome.reference.id.hex(),
+        "request": event.request.hex() or None,
+        "until_ms": event.until_ms,
+        "legs": legs,
+    }
+    return msgspec.json.encode(document).decode()
 
 
 def line_of(entry: "Entry", json: bool) -> str:
@@ -403,6 +452,7 @@ def document_of(entry: "Entry") -> dict[str, Any]:
     """Convert a history entry to a JSON object, with amounts as decimal strings."""
     return {
         "place": entry.place,
+        **({"cursor": entry.cursor} if entry.has_sibling_legs else {}),
         "time_ms": entry.time_ms,
         "account": entry.account.hex(),
         "counterparty": None if entry.counterparty is None else entry.counterparty.hex(),

@@ -16,6 +16,8 @@ from tallystick.network.wire.ids import PaymentId
 
 _REFUND: Final = Tag(b"tallystick/refund")
 LABEL_BYTES: Final = 12
+_UNKEYED: Final = b"open"
+"""The prefix of a label that was derived without the secret of the payment's request."""
 
 
 def refund_id(height: int, index: int, number: int) -> PaymentId:
@@ -34,3 +36,13 @@ def refund_label(place: str, name: str, secret: bytes) -> bytes:
     if not name:
         return bytes(LABEL_BYTES)
     return hmac.digest(secret, f"{place} {name}".encode(), "sha256")[:LABEL_BYTES]
+
+
+def unkeyed_label(place: str, name: str) -> bytes:
+    """Return the label of a named refund by a payee who has no payment request to key it with."""
+    return (_UNKEYED + refund_label(place, name, b""))[:LABEL_BYTES]
+
+
+def is_keyed(label: bytes) -> bool:
+    """Return whether a label is that of a named refund and was not made by `unkeyed_label`."""
+    return any(label) and not label.startswith(_UNKEYED)

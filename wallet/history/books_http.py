@@ -27,6 +27,7 @@ from tallystick.wallet.errors import (
     WalletError,
 )
 from tallystick.wallet.history.business_closes import early_closes
+from tallystick.wallet.history.cursors import numbered_cursor
 from tallystick.wallet.history.entries import (
     OPEN,
     STATUSES,
@@ -42,6 +43,7 @@ from tallystick.wallet.history.entries import (
     StatementAnswer,
     StatusAnswer,
     entry_of,
+    entry_order,
     place_from,
     statement_of,
 )
@@ -134,16 +136,21 @@ class BooksQueries:
         found: list[Entry] = []
         goes_on = "before" if newest_first else "after"
         asked = {**filters, "order": "newest" if newest_first else "oldest"}
+        # Request whole positions, which is all that an earlier books service accepts.
+        after, before = (numbered_cursor(filters.get(name)) for name in ("after", "before"))
+        asked |= {"after": after.previous_place} if after else {}
+        asked |= {"before": before.next_place} if before else {}
         while len(found) < limit:
             asked["limit"] = min(PAGE_MAX, limit - len(found))
             page = await self._get(f"/v1/accounts/{account.hex()}/history", asked, PageAnswer)
             lines = [decode_line(each) for each in page.lines]
             if receipts:
                 lines = await self._with_receipts(lines)
-            found += [
-                proven(self._checker, account, line) if receipts else entry_of(line)
-                for line in lines
-            ]
+            for line in lines:
+                entry = proven(self._checker, account, line) if receipts else entry_of(line)
+                order = entry_order(entry)
+                if (after is None or order > after) and (before is None or order < before):
+                    found.append(entry)
             self.known_ms = page.as_of.time_ms
             if page.next is None:
                 break

@@ -14,12 +14,14 @@ from tallystick.wallet.core.payment_request import PaymentRequest
 from tallystick.wallet.errors import Denied, NotFound, Unreachable
 from tallystick.wallet.history.books_http import BooksQueries
 from tallystick.wallet.history.control_history import ControlHistory
-from tallystick.wallet.history.entries import Entry, Filters, Statement, entry_of
+from tallystick.wallet.history.cursors import numbered_cursor, stream_start
+from tallystick.wallet.history.entries import Entry, Filters, Statement, entry_of, entry_order
 from tallystick.wallet.history.event_stream import BooksEventStream
 from tallystick.wallet.history.held_payments import CaseAnswer
 from tallystick.wallet.history.incoming import Incoming, incoming, stream_path
 from tallystick.wallet.history.limit_replay import LimitReplay, replay
 from tallystick.wallet.history.payees import Payees
+from tallystick.wallet.history.pending_events import PendingEvent, verified_events
 from tallystick.wallet.history.request_payments import RequestPayments
 from tallystick.wallet.history.returns import ReturnedAnswer
 from tallystick.wallet.history.screening_hits import ScreeningHits
@@ -279,13 +281,29 @@ class BooksClient:
                 else:
                     return
 
-        async def newest() -> str:
-            try:
-                return await self._reached() or await self._asking.newest()
-            except Unreachable as error:
-                raise Unreachable(f"The books service did not respond: {error.message}") from None
+        return Incoming(begin, self._newest, after)
 
-        return Incoming(begin, newest, after, asset)
+    async def pending_events(
+        self, account: "AccountId", after: str | None
+    ) -> AsyncGenerator[PendingEvent]:
+        """Stream the events of an account's authorizations and deals. See
+        `Wallet.pending_events`.
+        """
+        start = after or await self._newest()
+        credentials, patience = self._endpoints.credentials, self._endpoints.patience
+        # The books service would report an account that it has not indexed yet as foreign.
+        await self._asking.wait_for(account, 0)
+        stream = BooksEventStream(await self._instances(account), credentials, patience)
+        async with aclosing(verified_events(stream, self._checker, account, start)) as events:
+            async for event in events:
+                yield event
+
+    async def _newest(self) -> str:
+        """Return the cursor for a stream that starts now."""
+        try:
+            return await self._reached() or await self._asking.newest()
+        except Unreachable as error:
+            raise Unreachable(f"The books service did not respond: {error.message}") from None
 
     async def _reached(self) -> str | None:
         """Return the ledger's current block height, formatted as a stream cursor. Return None if
@@ -301,9 +319,12 @@ class BooksClient:
         listening = BooksEventStream(
             await self._instances(account), self._endpoints.credentials, self._endpoints.patience
         )
-        async with aclosing(listening.lines(stream_path(account), after)) as lines:
+        handled = numbered_cursor(after)
+        async with aclosing(listening.lines(stream_path(account), stream_start(after))) as lines:
             async for line in lines:
-                yield self.orders.named(entry_of(line))
+                entry = entry_of(line)
+                if handled is None or entry_order(entry) > handled:
+                    yield self.orders.named(entry)
 
     async def _instances(self, account: "AccountId") -> tuple[EndpointEntry, ...]:
         """Return the instances that have an account's history."""

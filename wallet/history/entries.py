@@ -5,7 +5,7 @@ payment by default.
 """
 
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from decimal import Decimal
 from typing import Annotated, Any
@@ -17,15 +17,13 @@ from tallystick.network.proofs.payment_details import Payment
 from tallystick.network.proofs.receipts import Receipt
 from tallystick.network.wire import bounds
 from tallystick.network.wire.ids import AccountId, PaymentId
+from tallystick.wallet.history.cursors import Cursor, parse_cursor
 from tallystick.wallet.transport.responses import HexText, Text
 
 Minor = Annotated[str, Meta(pattern="^-?[0-9]{1,38}$")]
 Place = Annotated[str, Meta(pattern="^[0-9]{1,13}-[0-9]{1,7}$")]
 Exponent = Annotated[int, Meta(ge=0, le=18)]
 
-
-INDEX_MAX = 2**63 - 1
-"""An index that sorts after every entry of a block."""
 OPEN = ("queued", "held")
 """The statuses of a payment that is ordered but not final."""
 STATUSES = ("settled", "rejected", "expired", *OPEN)
@@ -64,6 +62,7 @@ class LineAnswer(Struct, frozen=True):
     leg: Annotated[int, Meta(ge=0, lt=bounds.LEGS_MAX)] = 0
     side: Text = ""
     is_marker: bool = False
+    cursor: Text | None = None
 
 
 class AsOfAnswer(Struct, frozen=True):
@@ -160,7 +159,10 @@ class Entry:
     """One payment in an account's history."""
 
     place: str
-    """The entry's permanent position on the ledger, such as `48210-17`. Use it as a cursor."""
+    """The entry's permanent position on the ledger, such as `48210-17`. Use it as a cursor.
+
+    If one payment brings the account several legs, each has its own position, such as `48210-17.3`.
+    """
     time_ms: int
     account: AccountId
     counterparty: AccountId | None
@@ -209,7 +211,7 @@ class Entry:
     """"instruction" for a split, authorization or deal, "seize", "redeem", or otherwise empty."""
     leg: int = field(default=0, compare=False)
     """The index of this entry's leg within its payment. A payment with several legs has one entry
-    for each leg that involves the account, all with the same `place`.
+    for each leg that involves the account, all with the same `payment_place`.
     """
     side: str = field(default="", compare=False)
     """If `kind` is set, whether the account is the leg's "payer" or its "payee"."""
@@ -219,6 +221,8 @@ class Entry:
     """Whether this is a marker of the ISO 20022 gateway. A marker is bookkeeping and not a payment:
     it moves no money, and its counterparty, asset and amount are placeholders.
     """
+    has_sibling_legs: bool = field(default=False, compare=False, repr=False)
+    """Whether the account has further entries for other legs of this payment."""
 
     __repr__ = readable
 
@@ -246,6 +250,20 @@ class Entry:
     def received(self) -> bool:
         """Whether this entry is a settled payment into the account."""
         return self.status == "settled" and self.moved > 0 and self.side != "payer"
+
+    @property
+    def payment_place(self) -> str:
+        """The position of the payment as a whole, which all of its entries share."""
+        return self.place.partition(".")[0]
+
+    @property
+    def cursor(self) -> str:
+        """The entry's own position, from which to resume with the next entry.
+
+        It equals `place`, except for the legs that the account pays in one payment.
+        """
+        number = entry_order(self).number
+        return f"{self.payment_place}.{number}" if self.has_sibling_legs else self.place
 
     @property
     def time(self) -> datetime:
@@ -287,7 +305,7 @@ class Statement:
 def entry_of(line: LineAnswer, receipt: Receipt | None = None) -> Entry:
     """Convert a history line from the books service to an `Entry`."""
     other = line.other
-    return Entry(
+    entry = Entry(
         place=line.place,
         time_ms=line.time_ms,
         account=AccountId(bytes.fromhex(line.account)),
@@ -310,6 +328,18 @@ def entry_of(line: LineAnswer, receipt: Receipt | None = None) -> Entry:
         side=line.side,
         is_marker=line.is_marker,
     )
+    return entry if line.cursor is None else among_sibling_legs(entry)
+
+
+def among_sibling_legs(entry: Entry) -> Entry:
+    """Give an entry its own position among the account's entries for the same payment."""
+    entry = replace(entry, has_sibling_legs=True)
+    return replace(entry, place=entry.cursor) if entry.received else entry
+
+
+def entry_order(entry: Entry) -> Cursor:
+    """Return a key that sorts entries in ledger order, and that differs for each leg."""
+    return Cursor(*place_from(entry.place), 2 * entry.leg + (entry.side == "payee"))
 
 
 def statement_of(answer: StatementAnswer, lines: Iterable[LineAnswer]) -> Statement:
@@ -333,8 +363,7 @@ def statement_of(answer: StatementAnswer, lines: Iterable[LineAnswer]) -> Statem
 
 def place_from(text: str) -> tuple[int, int]:
     """Parse a position into (height, index). A height alone means the end of that block."""
-    height, _, index = text.partition("-")
-    return int(height), int(index) if index else INDEX_MAX
+    return parse_cursor(text)[:2]
 
 
 def decimal_of(minor: str, exponent: int) -> Decimal:

@@ -7,6 +7,7 @@ the next instance if there are several. This module does not verify the events.
 
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Sequence
+from contextlib import aclosing
 from typing import TYPE_CHECKING, Any, Final
 
 from tallystick.wallet.errors import BadFile, NotAccepted, Unreachable, Untrusted
@@ -42,7 +43,15 @@ class BooksEventStream:
         self._why = ""
 
     async def lines(self, path: str, after: str | None) -> AsyncGenerator[LineAnswer]:
-        """Yield history lines indefinitely, reconnecting as needed.
+        """Yield history lines indefinitely. See `documents`."""
+        async with aclosing(self.documents(path, after, LINE_EVENTS)) as documents:
+            async for document in documents:
+                yield decode_line(document)
+
+    async def documents(
+        self, path: str, after: str | None, types: Sequence[str]
+    ) -> AsyncGenerator[dict[str, Any]]:
+        """Yield the data of the events of these types indefinitely, reconnecting as needed.
 
         Non-retryable errors from the service are raised. Raises `Unreachable` if no instance
         responds for `unreachable_s`.
@@ -56,10 +65,10 @@ class BooksEventStream:
             entry = self._books[failures % len(self._books)]
             why = self._why = "the server closed the stream"
             try:
-                async for line in self._connected(entry, path):
+                async for document in self._connected(entry, path, types):
                     failures, pause_s, heard_s = 0, self._patience.pause_s, loop.time()
-                    if line is not None:
-                        yield line
+                    if document is not None:
+                        yield document
                 why = self._why
             except Unreachable as error:
                 why = error.message
@@ -73,8 +82,10 @@ class BooksEventStream:
             await asyncio.sleep(pause_s)
             pause_s = min(self._patience.pause_s_max, 2 * pause_s)
 
-    async def _connected(self, entry: EndpointEntry, path: str) -> AsyncIterator[LineAnswer | None]:
-        """Yield the history lines from one connection, and None for each heartbeat."""
+    async def _connected(
+        self, entry: EndpointEntry, path: str, types: Sequence[str] = LINE_EVENTS
+    ) -> AsyncIterator[dict[str, Any] | None]:
+        """Yield the events' data from one connection, and None for each heartbeat."""
         headers = {"Accept": "text/event-stream"}
         if self.place is not None:
             headers["Last-Event-ID"] = self.place
@@ -83,9 +94,9 @@ class BooksEventStream:
                 if name == "end":
                     self._why = problem_of(HttpAnswer(entry.name, 503, "", data)).message
                     return
-                if data and name in LINE_EVENTS:
+                if data and name in types:
                     answer = HttpAnswer(entry.name, 200, "application/json", data)
-                    yield decode_line(read_json(answer, dict[str, Any]))
+                    yield read_json(answer, dict[str, Any])
                 else:
                     yield None
                 self.place = place or self.place

@@ -16,8 +16,8 @@ from contextlib import aclosing
 from typing import TYPE_CHECKING, Self
 from urllib.parse import urlencode
 
-from tallystick.network.wire import bounds
-from tallystick.wallet.history.entries import STATUSES, Entry, entry_of, place_from
+from tallystick.wallet.history.cursors import Cursor, parse_cursor, stream_start
+from tallystick.wallet.history.entries import STATUSES, Entry, entry_of, entry_order
 from tallystick.wallet.history.receipt_checks import as_unknown, proven, warn_of_unknown
 
 if TYPE_CHECKING:
@@ -41,7 +41,6 @@ class Incoming:
         begin: Callable[[str | None], AsyncGenerator[Entry]],
         newest: Callable[[], Awaitable[str]],
         after: str | None,
-        asset: str | None = None,
     ) -> None:
         """Create a stream. Applications use `Wallet.incoming` instead.
 
@@ -49,15 +48,11 @@ class Incoming:
             begin: Opens a stream of the payments after a position.
             newest: Returns the current position.
             after: The starting position, or None to start at the current one.
-            asset: The asset to which `begin` limits the payments, if any.
         """
         self._begin = begin
         self._newest = newest
         self._after = after
         self._payments: AsyncGenerator[Entry] | None = None
-        self._asset = asset
-        self._yielded: set[tuple[str, int]] = set()
-        """The legs that were yielded of a payment that has more legs for this account."""
 
     @property
     def place(self) -> str | None:
@@ -65,8 +60,7 @@ class Incoming:
 
         It is the last payment's position or, before the first payment, the position at which the
         stream started. It is None until the stream starts, unless `after` was given. Entries
-        that cannot be verified do not advance it, because their position is unproven. If one
-        payment brings several assets, it advances only with the last of them.
+        that cannot be verified do not advance it, because their position is unproven.
         """
         return self._after
 
@@ -87,8 +81,6 @@ class Incoming:
             self._payments = self._begin(self._after)
         try:
             payment = await anext(self._payments)
-            while (payment.place, payment.leg) in self._yielded:
-                payment = await anext(self._payments)
         except StopAsyncIteration:
             raise
         except BaseException:
@@ -96,10 +88,8 @@ class Incoming:
             # the same position instead of stopping the iteration.
             self._payments = None
             raise
-        if payment.received and self._asset is None and _has_further_leg(payment):
-            self._yielded.add((payment.place, payment.leg))
-        elif payment.received:
-            self._after, self._yielded = payment.place, set()
+        if payment.received:
+            self._after = payment.place
         return payment
 
     async def aclose(self) -> None:
@@ -128,16 +118,16 @@ async def incoming(
     query = {"receipts": "true" if receipts else "", "min_height": min_height}
     text = urlencode({name: value for name, value in query.items() if value})
     path = stream_path(account) + (f"?{text}" if text else "")
-    last = (*((-1, -1) if after is None else place_from(after)), bounds.LEGS_MAX)
+    last = Cursor(-1, -1, 0) if after is None else parse_cursor(after)
     reported = None
-    async with aclosing(listening.lines(path, after)) as lines:
+    async with aclosing(listening.lines(path, stream_start(after))) as lines:
         async for line in lines:
             entry = entry_of(line)
             if entry.status in STATUSES and not _is_wanted(entry, asset):
                 continue
             if receipts:
                 entry = proven(checker, account, line)
-            place = (*place_from(entry.place), entry.leg)
+            place = entry_order(entry)
             if place <= last:
                 continue
             if _is_wanted(entry, asset):
@@ -153,9 +143,3 @@ async def incoming(
 
 def _is_wanted(entry: Entry, asset: str | None) -> bool:
     return entry.received and asset in (None, entry.asset)
-
-
-def _has_further_leg(entry: Entry) -> bool:
-    """Return whether another entry of the account follows at the same position."""
-    parties = entry.counterparty, entry.account
-    return any((leg.payer, leg.payee) == parties for leg in entry.legs[entry.leg + 1 :])

@@ -14,6 +14,8 @@ from decimal import Decimal
 from typing import TYPE_CHECKING, Any, Final
 from zoneinfo import ZoneInfo
 
+import msgspec
+
 from tallystick.network.proofs.outcome_checks import ended_later
 from tallystick.network.proofs.payment_refs import is_marker, named_by, refunded
 from tallystick.network.proofs.postings import own_legs, postings_of
@@ -42,6 +44,7 @@ from tallystick.wallet.history.entries import (
     UNKNOWN,
     Entry,
     LineAnswer,
+    among_sibling_legs,
     decimal_of,
     entry_of,
     place_from,
@@ -83,10 +86,18 @@ def proven(checker: "Checker", account: "AccountId", line: LineAnswer) -> Entry:
         Denied: The line has no receipt.
         Untrusted: The receipt is not genuine, or contradicts the line.
     """
-    if line.status not in STATUSES:
-        return _from_receipt_alone(checker, account, line)
     if line.receipt is None and line.status in OPEN and int(line.moved_minor) <= 0:
         return entry_of(line)
+    entry = _verify_line(checker, account, msgspec.structs.replace(line, cursor=None))
+    # An outcome covers the legs that its sender pays.
+    sender = entry.counterparty if entry.side == "payee" else account
+    own = [leg for leg in entry.legs if leg.payer == sender and account in (leg.payer, leg.payee)]
+    return among_sibling_legs(entry) if len(own) > 1 else entry
+
+
+def _verify_line(checker: "Checker", account: "AccountId", line: LineAnswer) -> Entry:
+    if line.status not in STATUSES:
+        return _from_receipt_alone(checker, account, line)
     if line.receipt is None:
         raise Denied(
             "The books service returned no receipt, because this access token may not read it.",

@@ -59,7 +59,7 @@ async def returned(
     if not wallet.books.known:
         return Returned()
     try:
-        found = await wallet.books.returned(wallet.account, payment.place)
+        found = await wallet.books.returned(wallet.account, payment.payment_place)
     # The token may only submit, or the books service is an older release.
     except (Denied, NotFound):
         return Returned()

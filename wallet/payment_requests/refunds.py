@@ -24,7 +24,13 @@ from tallystick.wallet.core import hold_builder, tx_builder
 from tallystick.wallet.core.held_error import Held
 from tallystick.wallet.core.outcomes import Interim, Outcome, ReceiptOutcome, Rejected, Settled
 from tallystick.wallet.core.payment_request import PaymentRequest
-from tallystick.wallet.core.refund_ids import refund_id, refund_label
+from tallystick.wallet.core.refund_ids import (
+    LABEL_BYTES,
+    is_keyed,
+    refund_id,
+    refund_label,
+    unkeyed_label,
+)
 from tallystick.wallet.errors import (
     Denied,
     NotFound,
@@ -34,6 +40,7 @@ from tallystick.wallet.errors import (
     Unreachable,
     Untrusted,
 )
+from tallystick.wallet.history.cursors import Cursor
 from tallystick.wallet.history.entries import Entry, place_from
 from tallystick.wallet.payment_requests.gateway_returns import returned
 from tallystick.wallet.payment_requests.request_payer import (
@@ -43,16 +50,18 @@ from tallystick.wallet.payment_requests.request_payer import (
 )
 from tallystick.wallet.reads.token_rights import reads_the_ledger
 
-PLACE: Final = re.compile("([0-9]{1,13})-([0-9]{1,7})(?:-[0-9]{1,2})?")
-"""Matches a position, or a `webhook-id`, which has a third number."""
-INDEX_MAX: Final = 2**20 - 1
-"""An index after every entry of a block."""
+PLACE: Final = re.compile(r"([0-9]{1,13})-([0-9]{1,7})(?:-[0-9]{1,2}|\.([0-9]{1,2}))?")
+"""Matches a position, an entry's cursor, or a `webhook-id`, whose third number is not the leg."""
 REFUNDS_MAX: Final = 1_000
 """Maximum refund attempts per payment. Each attempt looks up all earlier ones."""
 
 NOT_OURS: Final = "only a payment that this account received can be refunded"
 NEW_NAME_HINT: Final = (
     "To make another partial refund, pass a new name (`name=` or `--name`). Nothing was sent."
+)
+NEEDS_REQUEST: Final = (
+    "a named refund requires the text of the payment request that was paid "
+    "(`request=` or `--request`)"
 )
 NOT_PROVEN: Final = "the books service reported a payment that no receipt proves; nothing was sent"
 
@@ -74,7 +83,8 @@ async def refund(
         payer, came_minor = _to_refund(wallet, payment)
         wish_minor = None if amount is None else wallet.terms.minor(amount, payment.asset)
         height, index = place_from(payment.place)
-        named = refund_name(height, index, _name(wallet, payment, name, request))
+        labels = _labels(wallet, payment, name, request)
+        named = refund_name(height, index, labels[0])
     # A held refund counts as refunded, because the payee takes no further step before it is
     # released.
     given_minor = number = 0
@@ -93,7 +103,7 @@ async def refund(
             used.append(found)
             if isinstance(found, Settled | Interim) and _is_of_leg(found, payment):
                 given = _amount_minor(found)
-                if named_by(decode(found.receipt.transaction)) == named:
+                if _has_label(found, payment, name, labels):
                     return _repeated(_same(found, wish_minor or await left_minor(), name), may_wait)
                 given_minor += given
                 last = last if isinstance(last, Interim) else found
@@ -227,7 +237,7 @@ async def _proven(wallet: PayingWallet, payment: Entry | Settled | str, leg: int
     if isinstance(payment, str):
         return await _entry_at(wallet, payment, leg)
     if leg not in (None, payment.leg):
-        return await _entry_at(wallet, payment.place, leg)
+        return await _entry_at(wallet, payment.payment_place, leg)
     if payment.account != wallet.account:
         raise NotSent(RejectReason.BAD_FIELD, NOT_OURS)
     if payment.receipt is not None:
@@ -252,6 +262,10 @@ async def _entry_at(wallet: PayingWallet, place: str, leg: int | None = None) ->
             f"{place!r} is not a valid position; expected a value such as 48210-17",
         )
     height, index = int(found[1]), int(found[2])
+    if found[3] is not None:
+        if leg not in (None, own_leg := int(found[3]) // 2):
+            raise NotSent(RejectReason.BAD_FIELD, f"{place} is leg {own_leg}, not leg {leg}")
+        leg = own_leg
     entries = await _look_up(wallet, height, index)
     if not entries:
         await wallet.books.catch_up(wallet.account, height)
@@ -275,14 +289,14 @@ def _chosen_leg(entries: list[Entry], leg: int | None) -> Entry:
 
 async def _look_up(wallet: PayingWallet, height: int, index: int) -> list[Entry]:
     """Return the account's entries at a position: one for each leg that involves it."""
-    before = f"{height}-{index - 1}" if index else f"{max(0, height - 1)}-{INDEX_MAX}"
+    before = Cursor(height, index, 0).previous_place
     try:
         lines = await wallet.history(after=before, newest_first=False, limit=1, receipts=True)
     except Denied:
         lines = await wallet.history(after=before, newest_first=False, limit=1, receipts=False)
         if await reads_the_ledger(wallet.endpoints, wallet.checker):
             raise Untrusted(NOT_PROVEN) from None
-    return [each for each in lines if each.place == f"{height}-{index}"]
+    return [each for each in lines if each.payment_place == f"{height}-{index}"]
 
 
 def _to_refund(wallet: PayingWallet, payment: Entry) -> tuple[AccountId, int]:
@@ -292,23 +306,37 @@ def _to_refund(wallet: PayingWallet, payment: Entry) -> tuple[AccountId, int]:
     return payment.counterparty, wallet.terms.minor(payment.moved, payment.asset)
 
 
-def _name(wallet: PayingWallet, payment: Entry, name: str, request: PaymentRequest | None) -> bytes:
-    """Hash the name that the caller gave a refund into a 12-byte label for the ledger.
+def _labels(
+    wallet: PayingWallet, payment: Entry, name: str, request: PaymentRequest | None
+) -> list[bytes]:
+    """Return the 12-byte labels that a refund with this name can have. A new one gets the first.
 
-    If the original payment paid a payment request, the hash is keyed with that request's secret, so
-    the name cannot be guessed without it.
+    If the payment paid a payment request, the label is keyed with that request's secret, so the
+    name cannot be guessed without it. A deal has no request, and a split's other payees need not
+    have it, so their labels are unkeyed.
     """
-    secret = b""
-    if payment.request and name:
-        known = request or wallet.books.orders.find(payment.request)
-        if known is None or known.commitment != payment.request:
-            detail = (
-                "a named refund requires the text of the payment request that was paid "
-                "(`request=` or `--request`)"
-            )
-            raise Refused(RejectReason.BAD_FIELD, detail)
-        secret = known.secret
-    return refund_label(payment.place, name, secret)
+    place = payment.payment_place
+    if not (payment.request and name):
+        return [refund_label(place, name, b"")]
+    unkeyed = [unkeyed_label(place, name)] if len(payment.legs) > 1 else []
+    known = request or wallet.books.orders.find(payment.request)
+    if known is not None and known.commitment == payment.request:
+        return [refund_label(place, name, known.secret), *unkeyed]
+    if known is not None or not unkeyed:
+        raise Refused(RejectReason.BAD_FIELD, NEEDS_REQUEST)
+    return unkeyed
+
+
+def _has_label(earlier: Settled | Interim, payment: Entry, name: str, labels: list[bytes]) -> bool:
+    """Return whether an earlier refund has this name. Raise `NotSent` if only the payment request's
+    secret could tell.
+    """
+    named = named_by(decode(earlier.receipt.transaction))
+    if named in (refund_name(*place_from(payment.place), label) for label in labels):
+        return True
+    if labels == [unkeyed_label(payment.payment_place, name)] and is_keyed(named[-LABEL_BYTES:]):
+        raise NotSent(RejectReason.BAD_FIELD, NEEDS_REQUEST)
+    return False
 
 
 def _part(wallet: PayingWallet, payment: Entry, wish_minor: int | None, left_minor: int) -> int:

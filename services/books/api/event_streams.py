@@ -43,7 +43,8 @@ from tallystick.services.books.api.query_parameters import (
     query_of,
 )
 from tallystick.services.books.api.viewer_scopes import viewer_of
-from tallystick.services.books.cursor import INDEX_MAX, Place
+from tallystick.services.books.cursor import INDEX_MAX, Cursor, Place
+from tallystick.services.books.queries.pending_events import PAYMENT, parse_event_kinds
 from tallystick.services.books.read_snapshot import ReadSnapshot
 
 LAST_EVENT_ID: Final = "Last-Event-ID"
@@ -84,14 +85,14 @@ class Streams:
         for each in self.open:
             each.news.set()
 
-    async def read(self, about: StreamSubscription, after: Place) -> EncodedEventPage:
+    async def read(self, about: StreamSubscription, after: Cursor) -> EncodedEventPage:
         """Return the page of events after `after`. Subscribers with the same access and position
         share one database read.
         """
         question = replace(about, viewer=replace(about.viewer, name="")), after, self.watch.height
         page = self._pages.get(question)
         if page is None:
-            reading = self.watch.ask(0, encode_event_page, about, after)
+            reading = self.watch.ask(0, encode_event_page, about, *after)
             page = self._pages.put(question, asyncio.create_task(reading))
         try:
             return await asyncio.shield(page)
@@ -116,10 +117,11 @@ async def stop_block_polling(app: web.Application) -> None:
 async def stream(request: web.Request) -> web.StreamResponse:
     """Serve an event stream for one account, or for all accounts that the caller may read."""
     streams = request.app[STREAMS]
-    query = query_of(request, frozenset({"from", "receipts", MIN_HEIGHT}))
+    query = query_of(request, frozenset({"from", "receipts", "events", MIN_HEIGHT}))
     account = path_bytes(request, "account", 20) if "account" in request.match_info else None
+    kinds = parse_event_kinds(query.get("events", PAYMENT).split(","))
     about = StreamSubscription(
-        viewer_of(request[PRINCIPAL]), account, query.get("receipts") == "true"
+        viewer_of(request[PRINCIPAL]), account, query.get("receipts") == "true", kinds
     )
     wanted = request.headers.get(LAST_EVENT_ID, "").strip() or query.get("from")
     after = None if wanted is None else parse_stream_position(wanted)
@@ -166,7 +168,9 @@ def _abort(request: web.Request) -> None:
         request.transport.abort()
 
 
-def _begin(look: ReadSnapshot, about: StreamSubscription, after: Place | None, least: int) -> Place:
+def _begin(
+    look: ReadSnapshot, about: StreamSubscription, after: Cursor | None, least: int
+) -> Cursor:
     """Return the ledger position after which an event stream starts. A client without a resume
     cursor gets only new events.
 
@@ -177,8 +181,8 @@ def _begin(look: ReadSnapshot, about: StreamSubscription, after: Place | None, l
     may not know the account yet, so the stream reports that error later.
     """
     newest = Place(max(look.as_of.height, least), INDEX_MAX)
-    begin = after or newest
-    if begin.height <= look.as_of.height:
+    begin = after or Cursor(newest)
+    if begin.place.height <= look.as_of.height:
         events_after(look, about.viewer, about.account, newest, 1)
     return begin
 
@@ -190,7 +194,7 @@ class _Subscriber:
     streams: Streams
     waiting: Waiter
     about: StreamSubscription
-    place: Place
+    cursor: Cursor
 
     async def tell(self) -> None:
         """Send all events after the subscriber's position, until its token expires or the server
@@ -217,7 +221,7 @@ class _Subscriber:
     async def _send_page(self) -> bool:
         """Send the next page of events. Return True if the subscriber has caught up."""
         try:
-            page = await self.streams.read(self.about, self.place)
+            page = await self.streams.read(self.about, self.cursor)
         # keep the connection and resume when the database is back
         except OperationalError as error:
             log.debug("stream is waiting for the database", why=str(error))
@@ -225,7 +229,7 @@ class _Subscriber:
             return False
         if page.text:
             await self._write(page.text)
-        self.place = page.place
+        self.cursor = page.cursor
         if page.level is not None:
             self.waiting.level = max(self.waiting.level, page.level)
         return page.level is not None
@@ -236,7 +240,7 @@ class _Subscriber:
             async with asyncio.timeout(until_s - time.monotonic()):
                 await self.waiting.news.wait()
         # Blocks that do not affect this subscriber advance its height without a database read.
-        self.place = max(self.place, Place(self.waiting.level, INDEX_MAX))
+        self.cursor = max(self.cursor, Cursor(Place(self.waiting.level, INDEX_MAX)))
 
     def _next_heartbeat_s(self) -> float:
         """Return the time of the next heartbeat and authorization check, which is no later than the
@@ -253,7 +257,7 @@ class _Subscriber:
         because clients such as npm's `eventsource` ignore the id otherwise. Older wallets treat the
         event as a heartbeat.
         """
-        return f"event: position\nid: {self.place}\ndata\n\n".encode()
+        return f"event: position\nid: {self.cursor}\ndata\n\n".encode()
 
     async def _end(self, refused: Refused) -> None:
         """Send an `end` event with the reason, then close the stream."""

@@ -1,19 +1,32 @@
-"""Reads payment events for streams and webhooks, in ledger order, starting at any position. The
-payer's and the payee's side of a payment are separate events.
+"""Reads events for streams and webhooks, in ledger order, starting at any position. The payer's and
+the payee's side of a payment are separate events. Authorizations and deals have further events.
 """
 
 from dataclasses import dataclass
+from itertools import zip_longest
+from operator import attrgetter
 
 import msgspec
 
 from tallystick.network.proofs.json_format import receipt_to_document
+from tallystick.network.proofs.pending_events import EVENT_NUMBER_MAX
 from tallystick.services.books.api import bounds
 from tallystick.services.books.api.serializers import event_document, json_text
 from tallystick.services.books.block_store.receipts import ReceiptBuilder
-from tallystick.services.books.cursor import INDEX_MAX, Place
+from tallystick.services.books.cursor import INDEX_MAX, Cursor, Place
 from tallystick.services.books.queries import LIMIT_MAX, PaymentQuery, entries, history
+from tallystick.services.books.queries.index_scan import PositionSpan
+from tallystick.services.books.queries.name_lookup import require_readable_account
+from tallystick.services.books.queries.pending import party_condition
+from tallystick.services.books.queries.pending_events import (
+    PAYMENT,
+    PAYMENTS_ONLY,
+    PendingEvent,
+    pending_events,
+)
 from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.receipt_redaction import redacted
+from tallystick.services.books.shard_access import require_viewer
 from tallystick.services.books.unknown_entries import UnknownStatus
 from tallystick.services.books.view_models import Line, Page
 from tallystick.services.books.visibility import Viewer
@@ -39,7 +52,7 @@ class EncodedEventPage:
     """One page of events, encoded as server-sent events."""
 
     text: bytes
-    place: Place
+    cursor: Cursor
     """The position after which the stream continues."""
     level: int | None
     """The latest height if this page reaches it; None if there are more events to send."""
@@ -47,12 +60,13 @@ class EncodedEventPage:
 
 @dataclass(frozen=True, slots=True)
 class StreamSubscription:
-    """A stream's subscription: the viewer, the account filter and whether to include receipts."""
+    """A stream's subscription: whose events of which kinds, and whether to include receipts."""
 
     viewer: Viewer
     account: bytes | None
     """None means all of the viewer's accounts."""
     receipts: bool
+    kinds: frozenset[str] = PAYMENTS_ONLY
 
     def concerns(self, accounts: frozenset[bytes]) -> bool:
         """Return whether a change to any of `accounts` is relevant to this stream."""
@@ -60,25 +74,60 @@ class StreamSubscription:
         return not own.isdisjoint(accounts) if own else bool(accounts)
 
 
+def subscribed_events(
+    look: ReadSnapshot, about: StreamSubscription, after: Place, limit: int
+) -> Page[Line | PendingEvent]:
+    """Return the next page of a subscription's events of all its kinds, in ledger order."""
+    viewer, account = about.viewer, about.account
+    if PAYMENT in about.kinds:
+        lines = events_after(look, viewer, account, after, limit)
+    else:
+        lines = Page((), look.as_of, None)
+        if account is None:
+            require_viewer(look, viewer)
+        else:
+            require_readable_account(look, viewer, account)
+    is_party = (
+        party_condition(look, viewer)
+        if account is None
+        else look.tables.pending.parties.c.account == account
+    )
+    until = lines.next or Place(look.as_of.height, INDEX_MAX)
+    span = PositionSpan(after.position + 1, until.position)
+    pending = pending_events(look, is_party, about.kinds, span, limit)
+    until = pending.next or until
+    events: list[Line | PendingEvent] = [line for line in lines.lines if line.place <= until]
+    if pending.lines:
+        events = sorted([*events, *pending.lines], key=attrgetter("cursor"))
+    return Page(tuple(events), look.as_of, pending.next or lines.next)
+
+
 def encode_event_page(
-    look: ReadSnapshot, about: StreamSubscription, after: Place
+    look: ReadSnapshot, about: StreamSubscription, after: Place, number: int = EVENT_NUMBER_MAX
 ) -> EncodedEventPage:
-    """Read and encode the next page of events. Only a payment's last event has an `id:`, so a
-    client that resumes misses none.
+    """Read and encode the page of events that follows `Cursor(after, number)`.
+
+    Each event's `id:` is its cursor. That of a position's last event is the whole position.
     """
+    start = Cursor(after, number)
     limit = bounds.EVENTS_WITH_RECEIPTS if about.receipts else LIMIT_MAX
-    page = events_after(look, about.viewer, about.account, after, limit)
-    receipts, lines, parts = ReceiptBuilder(look.connection), page.lines, list[str]()
-    for number, line in enumerate(lines, start=1):
-        if number == len(lines) or lines[number].place != line.place:
-            parts.append(f"id: {line.place}\n")
-        text = json_text(event_document(line))
-        is_wanted = about.receipts and line.status is not UnknownStatus.UNKNOWN
-        receipt = redacted(look, about.viewer, receipts.at(line.place)) if is_wanted else None
+    page = subscribed_events(look, about, start.last_complete, limit)
+    events = [event for event in page.lines if event.cursor > start]
+    receipts, parts = ReceiptBuilder(look.connection), list[str]()
+    for event, following in zip_longest(events, events[1:]):
+        place = event.cursor.place
+        is_last = following is None or following.cursor.place != place
+        if isinstance(event, PendingEvent):
+            name, text, is_known = "event: pending\n", json_text(event.document), True
+        else:
+            name, text = "", json_text(event_document(event))
+            is_known = event.status is not UnknownStatus.UNKNOWN
+        is_wanted = about.receipts and is_known
+        receipt = redacted(look, about.viewer, receipts.at(place)) if is_wanted else None
         if receipt is not None:
             document = receipt_to_document(receipt)
             text = f'{text[:-1]},"receipt":{msgspec.json.encode(document).decode()}}}'
-        parts.append(f"data: {text}\n\n")
-    place = page.next or Place(page.as_of.height, INDEX_MAX)
+        parts.append(f"{name}id: {place if is_last else event.cursor}\ndata: {text}\n\n")
+    end = Cursor(page.next or Place(page.as_of.height, INDEX_MAX))
     level = page.as_of.height if page.next is None else None
-    return EncodedEventPage("".join(parts).encode(), max(after, place), level)
+    return EncodedEventPage("".join(parts).encode(), max(start, end), level)

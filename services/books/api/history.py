@@ -24,7 +24,7 @@ from tallystick.services.books.api.query_parameters import (
     parse_time_parameter,
     query_of,
 )
-from tallystick.services.books.cursor import Place, parse_place
+from tallystick.services.books.cursor import Place, parse_cursor, place_at
 from tallystick.services.books.queries.message_details import with_messages
 from tallystick.services.books.queries.payments import payment_legs
 from tallystick.services.books.read_snapshot import ReadSnapshot
@@ -96,9 +96,21 @@ async def balances(request: web.Request) -> web.Response:
 async def history(request: web.Request) -> web.Response:
     """Return one page of an account's history."""
     account = path_bytes(request, "account", 20)
-    wanted = parse_search_query(query_of(request, _SEARCHED), request.app[BOOKS].zone)
+    query = query_of(request, _SEARCHED)
+    after, before = (
+        parse_cursor(query.pop(name)) if name in query else None for name in ("after", "before")
+    )
+    wanted = replace(
+        parse_search_query(query, request.app[BOOKS].zone),
+        after=after and after.last_complete,
+        before=before and place_at(before.place.position + (not before.is_whole)),
+    )
     page = await ask(request, queries.history, viewer_in(request), account, wanted)
-    lines = [serializers.event_document(line) for line in page.lines]
+    lines = [
+        serializers.event_document(line)
+        for line in page.lines
+        if (after is None or line.cursor > after) and (before is None or line.cursor < before)
+    ]
     model = {"lines": lines, **_cursors(page)}
     return _with_next(request, etag_response(request, model, page.as_of), page, wanted)
 
@@ -118,7 +130,7 @@ async def payments(request: web.Request) -> web.Response:
 
 async def payment_at(request: web.Request) -> web.Response:
     """Return the payment at a ledger position."""
-    return await _payment(request, parse_place(request.match_info["place"]))
+    return await _payment(request, parse_cursor(request.match_info["place"]).place)
 
 
 async def payment(request: web.Request) -> web.Response:

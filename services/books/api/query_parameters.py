@@ -16,7 +16,14 @@ from aiohttp import web
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.cursor import HEIGHT_MAX, INDEX_MAX, Place, parse_place
+from tallystick.services.books.cursor import (
+    HEIGHT_MAX,
+    INDEX_MAX,
+    Cursor,
+    Place,
+    parse_cursor,
+    parse_place,
+)
 from tallystick.services.books.queries import PaymentQuery, height_at, period_between, period_of
 from tallystick.services.books.read_snapshot import ReadSnapshot
 
@@ -118,13 +125,13 @@ def heights_from(look: ReadSnapshot, query: Mapping[str, str], zone: ZoneInfo) -
     return first, height_from(query.get("last_height", str(newest)), "last_height")
 
 
-def parse_stream_position(text: str) -> Place:
+def parse_stream_position(text: str) -> Cursor:
     """Parse the position after which a stream resumes. A bare height means the end of that
     block.
     """
     if _NUMBER.fullmatch(text):
-        return Place(height_from(text, "from"), INDEX_MAX)
-    return parse_place(text)
+        return Cursor(Place(height_from(text, "from"), INDEX_MAX))
+    return parse_cursor(text)
 
 
 def account_from(text: str, name: str = "account") -> bytes:

@@ -14,7 +14,7 @@ from tallystick.services.books import queries
 from tallystick.services.books.api.dependencies import ask, viewer_in
 from tallystick.services.books.api.etag_responses import set_freshness_headers
 from tallystick.services.books.api.query_parameters import MIN_HEIGHT, query_of
-from tallystick.services.books.cursor import Place, parse_place
+from tallystick.services.books.cursor import Place, parse_cursor
 from tallystick.services.books.queries.pending import outcome_for_party
 from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.receipt_redaction import receipt_for
@@ -33,7 +33,7 @@ async def receipt(request: web.Request) -> web.Response:
 
 async def receipt_at(request: web.Request) -> web.Response:
     """Return the receipt of the payment at a ledger position."""
-    return await _receipt(request, parse_place(request.match_info["place"]))
+    return await _receipt(request, parse_cursor(request.match_info["place"]).place)
 
 
 async def _receipt(request: web.Request, which: Place | tuple[bytes, bytes]) -> web.Response:

@@ -51,6 +51,10 @@ _FROM = (
     ),
 )
 _RECEIPTS = ("receipts", "true to include each event's receipt, if the token may read it.")
+_EVENTS: Final = (
+    "events",
+    "The kinds of events, separated by commas: payment (the default), authorization and deal.",
+)
 _DECIMAL: Final = (
     "decimal",
     "comma or point: format CSV for a spreadsheet that uses this decimal separator.",
@@ -284,7 +288,7 @@ ROUTES: tuple[Route, ...] = (
         READERS,
         "Stream an account's history as server-sent events, starting from any ledger position.",
         schemas.Event,
-        query=(_FROM, _RECEIPTS, _MIN_HEIGHT_PARAMETER),
+        query=(_FROM, _RECEIPTS, _EVENTS, _MIN_HEIGHT_PARAMETER),
         kinds=("text/event-stream",),
         refusals=ACCOUNT,
         lasts=True,
@@ -296,7 +300,7 @@ ROUTES: tuple[Route, ...] = (
         READERS,
         "Stream the history of all accounts that you may read as server-sent events.",
         schemas.Event,
-        query=(_FROM, _RECEIPTS, _MIN_HEIGHT_PARAMETER),
+        query=(_FROM, _RECEIPTS, _EVENTS, _MIN_HEIGHT_PARAMETER),
         kinds=("text/event-stream",),
         refusals=SEARCH,
         lasts=True,
@@ -358,6 +362,7 @@ ROUTES: tuple[Route, ...] = (
 )
 
 _PLACE = "^[0-9]{1,13}-[0-9]{1,7}$"
+_CURSOR = r"^[0-9]{1,13}-[0-9]{1,7}(\.[0-9]{1,2})?$"
 _NUMBER = "^[0-9]{1,18}$"
 _MOMENT = r"^[0-9][0-9TtZz:. +-]{4,40}$"
 _ACCOUNT = "^(0x)?[0-9a-fA-F]{40}$"
@@ -374,14 +379,15 @@ _PATH: Final[Mapping[str, str]] = {
 }
 _QUERY: Final[Mapping[str, str]] = {
     MIN_HEIGHT: _NUMBER,
-    "from": f"{_PLACE}|{_NUMBER}",
-    "before": _PLACE,
-    "after": f"{_PLACE}|{_ACCOUNT}",
+    "from": f"{_CURSOR}|{_NUMBER}",
+    "before": _CURSOR,
+    "after": f"{_CURSOR}|{_ACCOUNT}",
     "older_than": _PAYEE,
     "ended": "^(true|false)$",
     "judged": "^(true|false)$",
     "order": "^(newest|oldest)$",
     "receipts": "^(true|false)$",
+    "events": "^(payment|authorization|deal)(,(payment|authorization|deal))*$",
     "format": "^(json|csv|jsonl|xlsx)$",
     "decimal": "^(comma|point)$",
     "period": "^[0-9]{4}(-[0-9]{2}){0,2}$",

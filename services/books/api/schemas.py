@@ -15,6 +15,9 @@ from tallystick.server.http.schemas import Document, Hex
 
 Minor: TypeAlias = Annotated[str, StringConstraints(pattern=r"^-?[0-9]{1,38}$")]
 PlaceText: TypeAlias = Annotated[str, StringConstraints(pattern=r"^[0-9]{1,13}-[0-9]{1,7}$")]
+CursorText: TypeAlias = Annotated[
+    str, StringConstraints(pattern=r"^[0-9]{1,13}-[0-9]{1,7}\.[0-9]{1,2}$")
+]
 StatusName: TypeAlias = Literal["settled", "rejected", "expired", "queued", "held", "unknown"]
 KindName: TypeAlias = Literal[
     "open_account",
@@ -139,6 +142,8 @@ class Line(_Outcome):
     side: Literal["payer", "payee"] | None = optional()
     reserved_change_minor: Minor | None = optional()
     """For the payer, the change in reserved funds. Released funds are not income."""
+    cursor: CursorText | None = optional()
+    """The entry's own position, if the account has several entries with this `place`."""
 
 
 class Event(Line):

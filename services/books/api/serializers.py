@@ -47,7 +47,8 @@ def event_document(line: view_models.Line) -> dict[str, Any]:
     }
     if line.detail is None:
         return document
-    return document | line.detail.fields(line.moved_minor, line.paid_minor)
+    document |= line.detail.fields(line.moved_minor, line.paid_minor)
+    return document | {"cursor": str(line.cursor)} if line.shares_place else document
 
 
 def payment_document(payment: view_models.KnownPayment) -> dict[str, Any]:

@@ -5,7 +5,7 @@ webhooks. Writes are durable before the response is sent.
 import json
 import time
 from collections.abc import Callable
-from typing import Annotated, Any, Concatenate, Final, ParamSpec, TypeVar
+from typing import Annotated, Any, Concatenate, Final, Literal, ParamSpec, TypeVar
 
 from aiohttp import web
 from pydantic import BaseModel, Field, StringConstraints, ValidationError
@@ -22,10 +22,11 @@ from tallystick.server.http.parameters import path_bytes
 from tallystick.server.http.route import Route
 from tallystick.server.http.schemas import Hex
 from tallystick.services.books.api.dependencies import BOOKS, ask, viewer_in
-from tallystick.services.books.api.schemas import Model, PlaceText
+from tallystick.services.books.api.schemas import CursorText, Model, PlaceText
 from tallystick.services.books.api.webhook_events import event_time_fields
-from tallystick.services.books.cursor import INDEX_MAX, Place, parse_place, place_at
+from tallystick.services.books.cursor import INDEX_MAX, Place, parse_cursor, place_at
 from tallystick.services.books.queries.name_lookup import require_readable_account
+from tallystick.services.books.queries.pending_events import parse_event_kinds
 from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.store import notes, payment_references
 from tallystick.services.books.store.payment_references import TOGETHER_MAX
@@ -76,8 +77,12 @@ class NewWebhook(Model):
     url: Annotated[str, StringConstraints(min_length=1, max_length=1_024)]
     account: AccountText | None = None
     """Send only this account's payments; null for all payments that you may see."""
-    after: PlaceText | None = None
-    """Start after this position; null to start with new payments."""
+    after: PlaceText | CursorText | None = None
+    """Start after this position; null to start with new payments. A `cursor` starts with all events
+    of its payment.
+    """
+    events: list[Literal["payment", "authorization", "deal"]] = ["payment"]
+    """The kinds of events to send."""
 
 
 class Webhook(Model):
@@ -93,6 +98,7 @@ class Webhook(Model):
     """The number of failed events that are retried only on request."""
     state: str
     """`active`, `paused` (after `Retry-After`) or `disabled` (after 410 Gone)."""
+    events: list[str]
 
 
 class WebhookSecret(Webhook):
@@ -317,7 +323,7 @@ async def add_webhook(request: web.Request) -> web.Response:
         return Place(look.as_of.height, INDEX_MAX)
 
     newest = await ask(request, begin)
-    after = newest if body.after is None else parse_place(body.after)
+    after = newest if body.after is None else parse_cursor(body.after).last_complete
     made = await _keep(
         request,
         subscriptions.add,
@@ -326,6 +332,7 @@ async def add_webhook(request: web.Request) -> web.Response:
         account,
         after.position,
         request.app[BOOKS].now_ms(),
+        parse_event_kinds(body.events),
     )
     return _answer(WebhookSecret(**_webhook(made), secret=made.secrets[0]))
 
@@ -448,6 +455,7 @@ def _webhook(webhook: subscriptions.Webhook) -> dict[str, Any]:
         "waiting": webhook.waiting,
         "given_up": webhook.given_up,
         "state": webhook.state,
+        "events": sorted(webhook.kinds),
     }
 
 

@@ -5,11 +5,12 @@ from collections.abc import Sequence
 from datetime import UTC, datetime
 from typing import Final
 
-from tallystick.services.books.api.events import events_after
+from tallystick.services.books.api.events import StreamSubscription, subscribed_events
 from tallystick.services.books.api.serializers import event_document
 from tallystick.services.books.cursor import INDEX_MAX, Place, place_at
+from tallystick.services.books.queries.pending_events import PendingEvent
 from tallystick.services.books.read_snapshot import Books, ReadSnapshot
-from tallystick.services.books.view_models import Line
+from tallystick.services.books.view_models import Line, Page
 from tallystick.services.books.webhooks.subscriptions import Webhook
 from tallystick.services.books.webhooks.worker import Event
 
@@ -44,7 +45,7 @@ class LedgerEvents:
 
 
 def _after(look: ReadSnapshot, webhook: Webhook, most: int) -> tuple[Sequence[Event], int]:
-    page = events_after(look, webhook.viewer, webhook.account, place_at(webhook.position), most)
+    page = _read_page(look, webhook, webhook.position, most)
     if page.next is None:  # this replica may be behind the webhook's position
         reached = Place(look.as_of.height, INDEX_MAX).position
         return _events(page.lines), max(webhook.position, reached)
@@ -52,23 +53,34 @@ def _after(look: ReadSnapshot, webhook: Webhook, most: int) -> tuple[Sequence[Ev
 
 
 def _at(look: ReadSnapshot, webhook: Webhook, position: int, side: int) -> Event | None:
-    place = place_at(position)
-    before = place_at(position - 1)
-    page = events_after(look, webhook.viewer, webhook.account, before, 4)
-    events = _events([line for line in page.lines if line.place == place])
-    return next((each for each in events if each.side == side), None)
+    events = _events(_read_page(look, webhook, position - 1, 4).lines)
+    return next(
+        (event for event in events if (event.position, event.side) == (position, side)), None
+    )
 
 
-def _events(lines: Sequence[Line]) -> list[Event]:
-    """Convert account history entries to webhook events.
+def _read_page(
+    look: ReadSnapshot, webhook: Webhook, position: int, limit: int
+) -> Page[Line | PendingEvent]:
+    about = StreamSubscription(webhook.viewer, webhook.account, False, webhook.kinds)
+    return subscribed_events(look, about, place_at(position), limit)
 
-    A subscriber who sees both the payer's and the payee's side of a payment gets two events,
-    numbered 0 and 1.
+
+def _events(sources: Sequence[Line | PendingEvent]) -> list[Event]:
+    """Convert history entries, and events of authorizations and deals, to webhook events.
+
+    The entries that a subscriber sees at one position are numbered from 0. The other events follow
+    them, and keep their own numbers.
     """
-    found: list[Event] = []
-    for line in lines:
-        position = line.place.position
-        side = found[-1].side + 1 if found and found[-1].position == position else 0
-        document = {"type": KIND, **event_time_fields(line.time_ms), "data": event_document(line)}
-        found.append(Event(position, side, json.dumps(document, ensure_ascii=False).encode()))
-    return found
+    events: list[Event] = []
+    for source in sources:
+        position = source.cursor.place.position
+        type_: str
+        if isinstance(source, PendingEvent):
+            type_, data, side = source.type, source.document, source.cursor.number
+        else:
+            type_, data = KIND, event_document(source)
+            side = events[-1].side + 1 if events and events[-1].position == position else 0
+        document = {"type": type_, **event_time_fields(source.time_ms), "data": data}
+        events.append(Event(position, side, json.dumps(document, ensure_ascii=False).encode()))
+    return events

@@ -50,6 +50,7 @@ from tallystick.services.books.queries.page_cache import (
     has_no_activity_since,
     has_rejected_incoming_since,
 )
+from tallystick.services.books.queries.pending_events import notified_accounts
 from tallystick.services.books.queries.row_mapping import lines_of, payments_of
 from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.shard_access import foreign_bank, require_viewer
@@ -139,7 +140,7 @@ def affected_accounts(look: ReadSnapshot, after: Place) -> frozenset[bytes] | No
     found = look.connection.execute(
         select(accounts.account).where(accounts.number.in_(sorted(numbers)))
     )
-    return frozenset(account for (account,) in found)
+    return frozenset(account for (account,) in found) | notified_accounts(look, after)
 
 
 def payment(look: ReadSnapshot, viewer: Viewer, which: Place | tuple[bytes, bytes]) -> KnownPayment:

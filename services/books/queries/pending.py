@@ -122,7 +122,7 @@ def pending_payments(
         parties.position <= end,
     ]
     if wanted.account is None:
-        conditions.append(_is_party(look, viewer))
+        conditions.append(party_condition(look, viewer))
     else:
         require_readable_account(look, viewer, wanted.account)
         conditions.append(parties.account == wanted.account)
@@ -159,7 +159,7 @@ def pending_by_digest(look: ReadSnapshot, viewer: Viewer, digest: bytes) -> Pend
         .join_from(parties, bodies, bodies.c.digest == parties.c.digest)
         .join(blocks, blocks.c.height == height_in(parties.c.position))
         .where(parties.c.digest == digest, parties.c.position <= last_position(look))
-        .where(_is_party(look, viewer))
+        .where(party_condition(look, viewer))
         .limit(1)
     ).all()
     return next(_payments(look, viewer, rows), None)
@@ -178,7 +178,9 @@ def outcome_for_party(look: ReadSnapshot, viewer: Viewer, payer: bytes, id_: byt
     same_id = select(payments.position).where(
         payments.id_end == id_end(id_), payments.id == id_, payments.payer == number
     )
-    party = select(parties.digest).where(parties.digest == waits.digest, _is_party(look, viewer))
+    party = select(parties.digest).where(
+        parties.digest == waits.digest, party_condition(look, viewer)
+    )
     found = look.connection.execute(
         select(waits.position, waits.ended)
         .where(waits.payer == number, waits.position.in_(same_id), party.exists())
@@ -215,7 +217,8 @@ def _leg_text(leg: Leg | None) -> str | None:
     return f"{leg.amount_minor} {leg.asset} (minor units) from {leg.debtor.hex()} to {leg.creditor.hex()}"
 
 
-def _is_party(look: ReadSnapshot, viewer: Viewer) -> ColumnElement[bool]:
+def party_condition(look: ReadSnapshot, viewer: Viewer) -> ColumnElement[bool]:
+    """Return a SQL condition for the rows of `parties` that are the viewer's."""
     parties = look.tables.pending.parties.c
     if viewer.everything:
         return true()
@@ -224,7 +227,8 @@ def _is_party(look: ReadSnapshot, viewer: Viewer) -> ColumnElement[bool]:
     return false() if viewer.bank is None else parties.bank == viewer.bank
 
 
-def _instruction(body: bytes) -> Instruction:
+def decode_instruction(body: bytes) -> Instruction:
+    """Decode the stored bytes of an authorization, a deal or a queued payment."""
     found = decode_canonical(body)
     return (
         found
@@ -234,7 +238,7 @@ def _instruction(body: bytes) -> Instruction:
 
 
 def _payments(look: ReadSnapshot, viewer: Viewer, rows: Sequence[Any]) -> Iterator[PendingPayment]:
-    signed = [_instruction(row.body) for row in rows]
+    signed = [decode_instruction(row.body) for row in rows]
     people = parties_by_account(look, (name for each in signed for name in all_parties(each)))
     codes = assets_by_code(look, (leg.asset for each in signed for leg in each.legs))
     for row, each in zip(rows, signed, strict=True):
@@ -276,4 +280,6 @@ def _mismatch(
     ).first()
     if found is None:
         return None
-    return Mismatch(place_at(found.position), term_differences(side, _instruction(found.body)))
+    return Mismatch(
+        place_at(found.position), term_differences(side, decode_instruction(found.body))
+    )

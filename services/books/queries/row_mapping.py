@@ -1,5 +1,6 @@
 """Converts table rows into the values returned to clients, omitting what the viewer may not see."""
 
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, TypeAlias
@@ -95,6 +96,7 @@ def lines_of(
     people, codes = named(look, viewer, found.people), found.codes
     names = _references(look, viewer, rows, people)
     refunds, waited = refunds_in(look, rows), hold_outcomes_in(look, rows)
+    leg_counts = _count_legs(look, rows)
     lines = []
     for row in rows:
         shown = _shown(viewer, people[row.payer], people.get(row.payee))
@@ -127,9 +129,28 @@ def lines_of(
                 if row.kind in DETAILED
                 else None,
                 is_marker=is_marker_row(row.kind, row.payer, row.payee, row.request),
+                side=row.side,
+                shares_place=leg_counts[row.position, row.account] > 1,
             )
         )
     return with_messages(look, viewer, lines) if look.names_payees else tuple(lines)
+
+
+def _count_legs(look: ReadSnapshot, rows: Sequence[AnyRow]) -> Counter[tuple[int, int]]:
+    """Count each account's legs in the instructions among `rows`, by (position, account).
+
+    A filter may have left some of those legs out of `rows`.
+    """
+    positions = sorted({row.position for row in rows if row.kind == INSTRUCTION})
+    if not positions:
+        return Counter()
+    payments = look.tables.payments.c
+    legs = select(*payments["position", "payer", "payee"]).where(payments.position.in_(positions))
+    return Counter(
+        (position, account)
+        for position, payer, payee in look.connection.execute(legs)
+        for account in {payer, payee}
+    )
 
 
 def payments_of(

@@ -63,13 +63,15 @@ WEBHOOKS: Final = Table(
     Column("position", Number, nullable=False),
     Column("made_ms", Number, nullable=False),
     Column("held_ms", Number, nullable=False),
+    Column("events", String(128), nullable=False, server_default="payment"),
 )
 """Webhook subscriptions.
 
 `sealed` contains the signing secrets and the creator, whose access rights determine the events
 sent. `maker` is a search token for listing a creator's webhooks. `account` restricts events to one
 account, or is NULL for all the creator's accounts. `position` is how far events have been queued.
-`held_ms` is the end of the lease that ensures only one server sends.
+`held_ms` is the end of the lease that ensures only one server sends. `events` lists the kinds of
+events to send, separated by commas.
 """
 
 DELIVERIES: Final = Table(

@@ -10,10 +10,11 @@ from typing import Any, Final
 
 from sqlalchemy import ColumnElement, Connection, Row, and_, delete, func, insert, select, update
 
-from tallystick.network.wire.bounds import LEGS_MAX
+from tallystick.network.proofs.pending_events import EVENT_NUMBER_MAX
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.cursor import parse_place, place_at
+from tallystick.services.books.queries.pending_events import PAYMENTS_ONLY
 from tallystick.services.books.store.encryption import (
     BANK_PERSON_MARK,
     WEBHOOK,
@@ -58,6 +59,7 @@ class Webhook:
     waiting: int = 0
     given_up: int = 0
     state: str = ACTIVE
+    kinds: frozenset[str] = PAYMENTS_ONLY
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,6 +82,7 @@ def add(
     account: bytes | None,
     position: int,
     now_ms: int,
+    kinds: frozenset[str] = PAYMENTS_ONLY,
 ) -> Webhook:
     """Create a webhook for the events after `position`.
 
@@ -101,9 +104,10 @@ def add(
         "position": position,
         "made_ms": now_ms,
         "held_ms": 0,
+        "events": ",".join(sorted(kinds)),
     }
     number = connection.execute(insert(WEBHOOKS).returning(WEBHOOKS.c.number), row).scalar_one()
-    return Webhook(number, url, (secret,), viewer, account, position)
+    return Webhook(number, url, (secret,), viewer, account, position, kinds=kinds)
 
 
 def of(connection: Connection, vault: Vault, viewer: Viewer) -> list[Webhook]:
@@ -306,7 +310,7 @@ def event_from(text: str) -> tuple[int, int]:
     Raises `Refused(BAD_REQUEST)` if the id is malformed.
     """
     place, _, side = text.rpartition("-")
-    if side not in map(str, range(2 * LEGS_MAX)) or "-" not in place:
+    if side not in map(str, range(EVENT_NUMBER_MAX)) or "-" not in place:
         raise Refused(
             RejectReason.BAD_REQUEST,
             "The parameter `after` must be an event id, such as 48210-17-0.",
@@ -357,7 +361,14 @@ def _webhook(row: Row[Any], said: bytes) -> Webhook:
     name, everything, participant, accounts = json.loads(viewer)
     maker = Viewer(name, everything, participant, frozenset(map(bytes.fromhex, accounts)))
     return Webhook(
-        row.number, row.url, tuple(secrets), maker, row.account, row.position, state=row.state
+        row.number,
+        row.url,
+        tuple(secrets),
+        maker,
+        row.account,
+        row.position,
+        state=row.state,
+        kinds=frozenset(row.events.split(",")),
     )
 
 

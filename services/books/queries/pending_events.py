@@ -1,0 +1,155 @@
+"""Queries for the events of authorizations and deals: when each began, and how it ended.
+
+Every party gets the same events. They contain no reason and no findings. Holds for review, queued
+payments and rejections on entry have none, so an event cannot tip off a payee.
+"""
+
+from collections.abc import Iterator, Sequence
+from operator import attrgetter
+from typing import Any, Final, NamedTuple
+
+from sqlalchemy import ColumnElement, select
+
+from tallystick.network.proofs.payment_refs import named_by
+from tallystick.network.proofs.pending_events import (
+    EVENT_NUMBER_MAX,
+    PendingEventType,
+    event_number,
+    event_type,
+)
+from tallystick.network.proofs.pending_records import PendingState
+from tallystick.network.proofs.receipts import Status
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.transactions import all_parties
+from tallystick.services.books.cursor import Cursor, Place, place_at
+from tallystick.services.books.queries.index_scan import PositionSpan, truncate_page
+from tallystick.services.books.queries.name_lookup import assets_by_code, parties_by_account
+from tallystick.services.books.queries.pending import decode_instruction
+from tallystick.services.books.queries.periods import height_in
+from tallystick.services.books.read_snapshot import ReadSnapshot
+from tallystick.services.books.view_models import Page, Party
+
+PAYMENT: Final = "payment"
+_STATES: Final = {"authorization": PendingState.CAPTURE, "deal": PendingState.COUNTERPARTY}
+EVENT_KINDS: Final = (PAYMENT, *_STATES)
+"""The kinds of events that a subscriber can select."""
+PAYMENTS_ONLY: Final = frozenset({PAYMENT})
+"""The default selection. Earlier clients would misread any other event as a payment."""
+
+
+class PendingEvent(NamedTuple):
+    """One party's event for an authorization or a deal."""
+
+    cursor: Cursor
+    type: PendingEventType
+    time_ms: int
+    account: bytes
+    document: dict[str, Any]
+    """The event's JSON object, which is the same in streams, webhooks and Kafka."""
+
+
+def parse_event_kinds(names: Sequence[str]) -> frozenset[str]:
+    """Validate a selection of event kinds. Raises `Refused(BAD_REQUEST)` if it is invalid."""
+    kinds = frozenset(name.strip().lower() for name in names)
+    if not kinds or not kinds.issubset(EVENT_KINDS):
+        message = f"events must list one or more of: {', '.join(EVENT_KINDS)}."
+        raise Refused(RejectReason.BAD_REQUEST, message)
+    return kinds
+
+
+def pending_events(
+    look: ReadSnapshot,
+    is_party: ColumnElement[bool],
+    kinds: frozenset[str],
+    span: PositionSpan,
+    limit: int,
+) -> Page[PendingEvent]:
+    """Return one page of the events in `span`, oldest first. A page never splits a position.
+
+    `is_party` selects the rows of `parties` whose events the caller may see.
+    """
+    parties, rows = look.tables.pending.parties.c, list[Any]()
+    states = [int(state) for kind, state in _STATES.items() if kind in kinds]
+    for position in (parties.position, parties.ended) if states else ():
+        rows += look.connection.execute(
+            select(position.label("position"), parties.digest, parties.account)
+            .where(is_party, parties.state.in_(states), position.between(span.low, span.high))
+            .order_by(position)
+            .limit(limit + EVENT_NUMBER_MAX)
+        )
+    page = truncate_page(sorted(rows, key=attrgetter("position")), limit, None)
+    events = sorted(_build_events(look, page.rows), key=attrgetter("cursor")) if rows else ()
+    return Page(tuple(events), look.as_of, page.next)
+
+
+def notified_accounts(look: ReadSnapshot, after: Place) -> set[bytes]:
+    """Return the parties to the pending payments that began or ended after a position."""
+    parties = look.tables.pending.parties.c
+    return {
+        account
+        for position in (parties.position, parties.ended)
+        for account in look.connection.scalars(
+            select(parties.account).where(position > after.position)
+        )
+    }
+
+
+def _build_events(look: ReadSnapshot, rows: Sequence[Any]) -> Iterator[PendingEvent]:
+    bodies, payments, blocks = look.tables.pending.bodies, look.tables.payments, look.tables.blocks
+    signed = select(bodies).where(bodies.c.digest.in_({row.digest for row in rows}))
+    instructions = {
+        digest: decode_instruction(body) for digest, body in look.connection.execute(signed)
+    }
+    results = (
+        select(*payments.c["position", "status", "amount_minor"], blocks.c.time_ms)
+        .join_from(payments, blocks, blocks.c.height == height_in(payments.c.position))
+        .where(payments.c.position.in_({row.position for row in rows}))
+    )
+    outcomes = {outcome.position: outcome for outcome in look.connection.execute(results)}
+    accounts = (account for terms in instructions.values() for account in all_parties(terms))
+    people = {
+        account: _party_fields(party)
+        for account, party in parties_by_account(look, accounts).items()
+    }
+    assets = assets_by_code(
+        look, (leg.asset for terms in instructions.values() for leg in terms.legs)
+    )
+    for position, digest, account in rows:
+        instruction, outcome = instructions[digest], outcomes[position]
+        if (type_ := event_type(instruction, outcome.status)) is None:
+            continue
+        cursor = Cursor(place_at(position), event_number(instruction, account))
+        is_capture = instruction.is_authorization and outcome.status == Status.SETTLED
+        legs = [
+            {
+                "leg": number,
+                "payer": people[leg.debtor],
+                "payee": people[leg.creditor],
+                "asset": leg.asset,
+                "exponent": assets[leg.asset].exponent,
+                "amount_minor": str(leg.amount_minor),
+            }
+            for number, leg in enumerate(instruction.legs)
+        ]
+        document = {
+            "type": type_,
+            "place": str(cursor.place),
+            "cursor": str(cursor),
+            "time_ms": outcome.time_ms,
+            "account": account.hex(),
+            "digest": digest.hex(),
+            "id": instruction.id.hex(),
+            "payer": people[instruction.account],
+            "capturer": people[instruction.capturer] if instruction.is_authorization else None,
+            "counterparty": instruction.counterparty and people[instruction.counterparty],
+            "request": named_by(instruction).hex() or None,
+            "until_ms": instruction.settle_by_ms,
+            "legs": legs,
+            "captured_minor": str(outcome.amount_minor) if is_capture else None,
+        }
+        yield PendingEvent(cursor, type_, outcome.time_ms, account, document)
+
+
+def _party_fields(party: Party) -> dict[str, Any]:
+    return {"account": party.account.hex(), "participant": party.participant, "bank": party.bank}

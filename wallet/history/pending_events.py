@@ -1,0 +1,99 @@
+"""A stream of the events of an account's authorizations and deals.
+
+The books service only locates the events. Every field comes from the event's verified receipt.
+"""
+
+from collections.abc import AsyncGenerator
+from contextlib import aclosing
+from dataclasses import dataclass
+from typing import Any, Final
+
+import msgspec
+
+from tallystick.network.proofs.hex_repr import readable
+from tallystick.network.proofs.payment_refs import named_by
+from tallystick.network.proofs.pending_events import PendingEventType, event_number, event_type
+from tallystick.network.proofs.receipts import Cause, Status
+from tallystick.network.wire.errors import present
+from tallystick.network.wire.ids import AccountId
+from tallystick.network.wire.transactions import all_parties
+from tallystick.wallet.core.outcomes import ReceiptOutcome, instruction_in
+from tallystick.wallet.errors import Untrusted
+from tallystick.wallet.history.cursors import parse_cursor
+from tallystick.wallet.history.event_stream import BooksEventStream
+from tallystick.wallet.history.incoming import stream_path
+from tallystick.wallet.verification.response_checks import Checker
+
+_QUERY: Final = "events=authorization,deal&receipts=true"
+
+
+@dataclass(frozen=True, slots=True)
+class PendingEvent:
+    """The beginning or the end of an authorization or a deal, read from its verified receipt.
+
+    It is not a payment. `Wallet.incoming` reports the money that a capture or a deal pays.
+
+    Attributes:
+        type: `authorization.created`, `.captured`, `.voided` or `.expired`; or `deal.proposed`,
+            `.settled`, `.cancelled` or `.expired`.
+        cursor: The event's position. Pass it as `after` to resume with the next event.
+        time_ms: The timestamp of the event's block.
+        payer: The account that signed the authorization, or that committed to the deal first.
+        request: The commitment of the payment request, or the hash of the deal's name, or empty.
+        until_ms: The deadline for the capture or for the counterparty's commitment.
+        outcome: The verified outcome, with the `legs`. Its `reference` is the same in all events of
+            one authorization or deal. `Wallet.capture` and `Wallet.void` accept it.
+    """
+
+    type: PendingEventType
+    cursor: str
+    time_ms: int
+    payer: AccountId
+    request: bytes
+    until_ms: int
+    outcome: ReceiptOutcome
+
+    __repr__ = readable
+
+
+class _EventAnswer(msgspec.Struct):
+    receipt: dict[str, Any]
+
+
+async def verified_events(
+    stream: BooksEventStream, checker: Checker, account: AccountId, after: str
+) -> AsyncGenerator[PendingEvent]:
+    """Yield each of an account's events after a cursor once, in ledger order."""
+    path, last = f"{stream_path(account)}?{_QUERY}", parse_cursor(after)
+    async with aclosing(stream.documents(path, after, ("pending",))) as documents:
+        async for document in documents:
+            event = _verify_event(checker, account, document)
+            if (cursor := parse_cursor(event.cursor)) > last:
+                last = cursor
+                yield event
+
+
+def _verify_event(checker: Checker, account: AccountId, document: dict[str, Any]) -> PendingEvent:
+    try:
+        answer = msgspec.convert(document, _EventAnswer)
+    except msgspec.ValidationError:
+        raise Untrusted("the books service returned an event without its receipt") from None
+    outcome = checker.receipt_of_place("the books service", answer.receipt)
+    receipt, signed = present(outcome.receipt, "an event has no receipt"), instruction_in(outcome)
+    result = receipt.outcome
+    had_reserved = result.status == Status.HELD or result.cause != Cause.TRANSACTION
+    type_ = event_type(signed, result.status) if signed is not None and had_reserved else None
+    if signed is None or type_ is None or account not in all_parties(signed):
+        raise Untrusted(
+            "the books service returned an event whose receipt is not that of one of this "
+            "account's authorizations or deals"
+        )
+    return PendingEvent(
+        type=type_,
+        cursor=f"{result.height}-{result.index}.{event_number(signed, account)}",
+        time_ms=receipt.block.header.time_ms,
+        payer=signed.account,
+        request=named_by(signed),
+        until_ms=signed.settle_by_ms,
+        outcome=outcome,
+    )
