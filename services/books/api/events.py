@@ -105,10 +105,7 @@ def subscribed_events(
 def encode_event_page(
     look: ReadSnapshot, about: StreamSubscription, after: Place, number: int = EVENT_NUMBER_MAX
 ) -> EncodedEventPage:
-    """Read and encode the page of events that follows `Cursor(after, number)`.
-
-    Each event's `id:` is its cursor. That of a position's last event is the whole position.
-    """
+    """Read and encode the page of events that follows `Cursor(after, number)`."""
     start = Cursor(after, number)
     limit = bounds.EVENTS_WITH_RECEIPTS if about.receipts else LIMIT_MAX
     page = subscribed_events(look, about, start.last_complete, limit)
@@ -127,7 +124,18 @@ def encode_event_page(
         if receipt is not None:
             document = receipt_to_document(receipt)
             text = f'{text[:-1]},"receipt":{msgspec.json.encode(document).decode()}}}'
-        parts.append(f"{name}id: {place if is_last else event.cursor}\ndata: {text}\n\n")
+        parts.append(f"{name}{_id_field(event, is_last)}data: {text}\n\n")
     end = Cursor(page.next or Place(page.as_of.height, INDEX_MAX))
     level = page.as_of.height if page.next is None else None
     return EncodedEventPage("".join(parts).encode(), max(start, end), level)
+
+
+def _id_field(event: Line | PendingEvent, is_last: bool) -> str:
+    """Return an event's `id:` line. The last event at a position has the whole position.
+
+    The first side of a plain payment has none, because earlier clients expect one id for it.
+    """
+    if is_last:
+        return f"id: {event.cursor.place}\n"
+    is_plain = isinstance(event, Line) and event.detail is None
+    return "" if is_plain else f"id: {event.cursor}\n"

@@ -13,7 +13,9 @@ from tallystick.services.books.api import control_schemas, pending, schemas
 from tallystick.services.books.api.events import StreamSubscription, encode_event_page
 from tallystick.services.books.api.webhook_events import LedgerEvents
 from tallystick.services.books.cursor import Place
+from tallystick.services.books.queries.pending_events import EVENT_KINDS
 from tallystick.services.books.visibility import Viewer
+from tallystick.services.books.webhooks.subscriptions import Webhook
 from tallystick.services.relay.event_reader import EventFilter, events_after
 from tests.books.ledgers import ALDER, BIRCH, CENTRAL
 from tests.books.settlement import CUSTOMER, HIDDEN, REQUEST, SCREENED, settlement_town
@@ -21,6 +23,7 @@ from tests.books.stage import BooksStage
 
 CONFIDENTIAL = ("77777", "screening", "restriction", '"restrict"', "link_customer", CUSTOMER.hex())
 CONTROL_OUTCOMES = ("rows", "linked", "assessed", "ordered", "unendorsed", "flagged")
+ALL_KINDS = frozenset(EVENT_KINDS)
 START = Place(0, 0)
 
 
@@ -52,9 +55,11 @@ def everything(stage, made, token, viewer, holder) -> str:
     replies = [stage.get(path, token) for path in paths]
     assert {each.status for each in replies} <= {200, 403, 404}
     stream = stage.run(
-        stage.books.ask(encode_event_page, StreamSubscription(viewer, None, False), START)
+        stage.books.ask(
+            encode_event_page, StreamSubscription(viewer, None, False, ALL_KINDS), START
+        )
     )
-    hook = type("Subscribed", (), {"viewer": viewer, "account": None, "position": 0})
+    hook = Webhook(1, "", (), viewer, None, 0, kinds=ALL_KINDS)
     events, _ = stage.run(LedgerEvents(stage.books).after(hook, 200))
     bodies = [each.body for each in replies if each.status == 200]
     return b"".join([*bodies, stream.text, *(each.body for each in events)]).decode()
