@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, TypeVar
 
-from sqlalchemy import Connection, bindparam, select, update
+from sqlalchemy import Connection, bindparam, literal_column, select, update
 
 from tallystick.network.proofs.payment_refs import named_by
 from tallystick.network.proofs.pending_records import PendingState, deal_key
@@ -86,7 +86,7 @@ def load_start_times(
 ) -> dict[bytes, int]:
     """Return the block time at which each of these stored payments became pending."""
     waits, blocks = tables.waits.c, tables.blocks.c
-    its_block = blocks.height == waits.position.bitwise_rshift(INDEX_BITS)
+    its_block = blocks.height == waits.position.bitwise_rshift(literal_column(str(INDEX_BITS)))
     times = select(waits.digest, select(blocks.time_ms).where(its_block).scalar_subquery())
     return {
         digest: time_ms
