@@ -114,6 +114,17 @@ def require_history(history: Path | None, **given: object) -> None:
             raise OperationalError(f"--{name.replace('_', '-')} requires --history FILE")
 
 
+def parse_column_options(options: list[str] | None) -> dict[str, str]:
+    """Return the headers by field. Raise `OperationalError` if a `--column` is malformed."""
+    headers = {}
+    for option in options or ():
+        field, equals, header = option.partition("=")
+        if not equals:
+            raise OperationalError(f"--column {option!r} must have the form FIELD=HEADER")
+        headers[field.strip().lower()] = header.strip()
+    return headers
+
+
 def history_options(
     columns: list[str] | None,
     asset: str,
@@ -125,21 +136,15 @@ def history_options(
     """Convert the command-line options. Raise `OperationalError` if `--column` is malformed."""
     from tallystick.services.fraud.history.reader import HistoryOptions
 
-    chosen = {}
-    for each in columns or ():
-        field, equals, header = each.partition("=")
-        if not equals:
-            raise OperationalError(f"--column {each!r} must have the form FIELD=HEADER")
-        chosen[field.strip().lower()] = header.strip()
-
     def report(message: str) -> None:
         typer.echo(f"skipped {message}", err=True)
 
     return HistoryOptions(
-        chosen,
+        parse_column_options(columns),
         asset,
         time_zone,
         "" if date_order is None else "dmy" if date_order is DayOrder.DMY else "mdy",
         encoding,
         report if skip_bad_rows else None,
+        lambda message: typer.echo(f"warning: {message}", err=True),
     )

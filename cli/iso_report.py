@@ -54,7 +54,7 @@ def report(
     except ModuleNotFoundError:
         fail(as_json, books_install_hint())
     from tallystick.network.iso20022.field_formats import FORMATS
-    from tallystick.network.iso20022.identifier_codes import bic_fault
+    from tallystick.network.iso20022.identifier_codes import bic_fault, parse_typed_bic
     from tallystick.services.iso.report_files import write_reports
 
     if kind[:8] not in KINDS:
@@ -65,6 +65,7 @@ def report(
         raise typer.BadParameter(
             f"{day} is not a date such as 2026-12-23", param_hint="--day"
         ) from None
+    bic = parse_typed_bic(bic) or bic
     fault = (FORMATS["bic"].misfit(bic) or bic_fault(bic)) if bic else None
     if fault is not None:
         raise typer.BadParameter(f"{bic} {fault}", param_hint="--bic")

@@ -18,29 +18,35 @@ _SUFFIXES: Final = ((10**12, " tn"), (10**9, " bn"), (10**6, " m"), (10**3, " k"
 
 
 class _Axis(NamedTuple):
-    """A linear scale from zero, between two pixel positions."""
+    """A linear scale between two pixel positions."""
 
     ticks: list[float]
     begin: int
     end: int
 
     @classmethod
-    def up_to(cls, most: float, begin: int, end: int) -> "_Axis":
-        most = most or 1.0
-        unit = 10.0 ** math.floor(math.log10(most / 6))
-        step = next(unit * each for each in (1, 2, 5, 10) if unit * each * 6 >= most * 0.999)
-        return cls([step * at for at in range(math.ceil(most / step) + 1)], begin, end)
+    def covering(cls, least: float, most: float, begin: int, end: int) -> "_Axis":
+        """Return an axis with round ticks. It starts at zero only if the data does not vary."""
+        least, most = (least, most) if least < most else (0, most or 1.0)
+        unit = 10.0 ** math.floor(math.log10((most - least) / 8))
+        step = next(
+            unit * size for size in (1, 2, 5, 10) if unit * size * 8 >= (most - least) * 0.999
+        )
+        numbers = range(math.floor(least / step), math.ceil(most / step) + 1)
+        return cls([step * number for number in numbers], begin, end)
 
     def at(self, value: float) -> float:
-        return round(self.begin + (self.end - self.begin) * value / self.ticks[-1], 1)
+        share = (value - self.ticks[0]) / (self.ticks[-1] - self.ticks[0])
+        return round(self.begin + (self.end - self.begin) * share, 1)
 
 
 def chart_of(day: PaymentDay, results: Sequence[LevelResult], summary: str) -> str:
     """Return the chart. A hollow point is a run that left payments unsettled."""
     gross, netting = [each.gross for each in results], [each.netting for each in results]
     unit = 10**day.decimals
-    x = _Axis.up_to(max(run.provided_minor for run in gross) / unit, LEFT, RIGHT)
-    y = _Axis.up_to(max(run.delay_s for run in gross + netting) / 60, BOTTOM, TOP)
+    liquidity = [run.provided_minor / unit for run in gross]
+    x = _Axis.covering(min(liquidity), max(liquidity), LEFT, RIGHT)
+    y = _Axis.covering(0, max(run.delay_s for run in gross + netting) / 60, BOTTOM, TOP)
     parts = [
         (
             f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {WIDTH} {HEIGHT}" role="img" '
@@ -93,4 +99,4 @@ def _text(left: float, top: float, text: str, colour: str, style: str = "") -> s
 
 def _short(value: float) -> str:
     scale, suffix = next((each for each in _SUFFIXES if value >= each[0]), (1, ""))
-    return f"{value / scale:g}{suffix}"
+    return f"{value / scale:.10g}{suffix}"

@@ -3,13 +3,14 @@
 import os
 import sys
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import TYPE_CHECKING, Annotated, Literal
 
 import typer
 
+from tallystick.cli.fraud_history import parse_column_options
 from tallystick.cli.output import error_text, fail, print_result
 from tallystick.common.atomic_files import check_writable, write_output
-from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.reason_codes import RejectReason
 
 if TYPE_CHECKING:
@@ -17,6 +18,27 @@ if TYPE_CHECKING:
 
 LEVELS_MAX = 21
 """The most liquidity levels in one command. Each takes two runs of the day."""
+
+Columns = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--column",
+        metavar="FIELD=HEADER",
+        help="The column that holds a field, such as payer='Debit account'. Repeatable.",
+    ),
+]
+DateOrder = Annotated[
+    Literal["dmy", "mdy"] | None,
+    typer.Option(help="How to read 03/04/2027 if no date in the file shows it."),
+]
+Opens = Annotated[
+    str,
+    typer.Option(metavar="TIME", help="The opening, if the day starts on the evening before."),
+]
+Levels = Annotated[
+    str,
+    typer.Option(help="Liquidity levels in percent, from the net outflow (0) to no delay (100)."),
+]
 
 liquidity_app = typer.Typer(
     no_args_is_help=True, help="Estimate the liquidity that a day of payments needs."
@@ -37,12 +59,10 @@ def simulate_file(
     asset: Annotated[str, typer.Option(help="The currency, if the file has several.")] = "",
     day: Annotated[str, typer.Option("--date", help="The date, if the file has several.")] = "",
     sheet: Annotated[str, typer.Option(help="The worksheet, if several have payments.")] = "",
-    levels: Annotated[
-        str,
-        typer.Option(
-            help="Liquidity levels in percent, from the net outflow (0) to no delay (100)."
-        ),
-    ] = "0,10,25,50,100",
+    columns: Columns = None,
+    date_order: DateOrder = None,
+    opens: Opens = "",
+    levels: Levels = "0,10,25,50,100",
     step: Annotated[int, typer.Option(min=1, max=600, help="Seconds between blocks.")] = 60,
     chart: Annotated[
         Path | None, typer.Option(help="Plot liquidity against delay to this SVG file.")
@@ -52,14 +72,11 @@ def simulate_file(
     """Play a payment file through the ledger's own code, with and without netting.
 
     The file needs the columns time, amount, and either payer and payee, or counterparty with a
-    direction or signed amounts. The columns date, currency and priority are optional.
+    direction or signed amounts. The columns date, currency, priority and status are optional.
     """
     from tallystick.cli.liquidity import report
     from tallystick.cli.liquidity.chart import chart_of
-    from tallystick.cli.liquidity.payment_day import read_day
     from tallystick.cli.liquidity.simulation import simulate
-    from tallystick.wallet.core.payment_table import FILE_BYTES_MAX
-    from tallystick.wallet.tabular.typed_times import date_in
 
     percents = _levels(levels)
     if chart is not None and chart.suffix.lower() != ".svg":
@@ -67,10 +84,7 @@ def simulate_file(
     try:
         if chart is not None:
             check_writable(chart)
-        with file.open("rb") as source:
-            found = read_day(
-                source.read(FILE_BYTES_MAX + 1), asset, date_in(day) if day else None, sheet
-            )
+        found = _read_file(file, asset, day, sheet, columns, date_order, opens)
         focus = _focus(found, bank)
         with typer.progressbar(
             simulate(found, percents, step, focus, os.cpu_count() or 1),
@@ -84,11 +98,30 @@ def simulate_file(
             write_output(chart, chart_of(found, results, summary).encode())
     except Refused as refused:
         fail(as_json, f"{file}: {refused.detail}")
-    except OSError as error:
+    except (OSError, OperationalError) as error:
         fail(as_json, error_text(error))
     printable = "".join(each if each.isprintable() else " " for each in summary)
     document = report.document_of(found, results, focus)
     print_result(as_json, document, printable, "", *report.table_lines(found, results))
+
+
+def _read_file(
+    file: Path, asset: str, day: str, sheet: str, columns: Columns, order: DateOrder, opens: str
+) -> "PaymentDay":
+    """Read the day that the options select, and print the reader's warnings."""
+    from tallystick.cli.liquidity.payment_day import DayOptions, read_day
+    from tallystick.wallet.core.payment_table import FILE_BYTES_MAX
+    from tallystick.wallet.tabular.clock_times import time_of_day
+    from tallystick.wallet.tabular.typed_times import date_in
+
+    opening = time_of_day(opens) if opens else None
+    options = DayOptions(parse_column_options(columns), order or "", opening)
+    value_date = date_in(day, options.date_order) if day else None
+    with file.open("rb") as source:
+        payment_day = read_day(source.read(FILE_BYTES_MAX + 1), asset, value_date, sheet, options)
+    for warning in payment_day.warnings:
+        typer.echo(f"warning: {warning}", err=True)
+    return payment_day
 
 
 def _levels(text: str) -> list[int]:

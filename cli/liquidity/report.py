@@ -48,6 +48,7 @@ def document_of(
         "bank": None if bank is None else day.banks[bank],
         "payments": sum(bank in (None, each.payer) for each in day.payments),
         "value": format_amount(results[0].gross.value_minor, day.decimals),
+        "warnings": list(day.warnings),
         "levels": [
             {
                 "percent": each.percent,

@@ -6,14 +6,21 @@ Status reason codes such as AM04 are in `services.iso.payment_status`.
 """
 
 import re
+import unicodedata
 from typing import Final
 
 from tallystick.network.card_numbers import holds_card_number, without_card_numbers
 
 __all__ = [
     "COUNTRIES", "CURRENCIES", "CURRENCIES_PAST", "bic_fault", "country_fault", "currency_fault", "holds_card_number", "iban_fault", "lei_fault",
-    "mod_97", "without_card_numbers",
+    "mod_97", "normalize_bic", "parse_typed_bic", "without_card_numbers",
 ]  # fmt: skip
+
+
+_TYPED_BIC: Final = re.compile(
+    r"(?:(?:BIC|SWIFT)(?:[ /-](?:BIC|SWIFT|CODE))?[ :]+)??"
+    r"([A-Z0-9]{4})[ .-]*([A-Z]{2})[ .-]*([A-Z0-9]{2})(?:[ .-]*([A-Z0-9]{3}))?"
+)
 
 
 def _listed(words: str) -> frozenset[str]:
@@ -93,6 +100,21 @@ def bic_fault(text: str) -> str | None:
     if text[4:6] not in COUNTRIES:
         return f"is not a BIC: {text[4:6]} is not a country code"
     return None
+
+
+def parse_typed_bic(text: str) -> str | None:
+    """Return the BIC in a text such as "deut de ff", "DEUT-DE-FF-500" or "BIC: DEUTDEFF", or None
+    if the text is not a BIC.
+    """
+    match = _TYPED_BIC.fullmatch(unicodedata.normalize("NFKC", text).strip().upper())
+    bic = "".join(match.groups("")) if match else ""
+    return bic if bic and not bic_fault(bic) else None
+
+
+def normalize_bic(text: str) -> str | None:
+    """Like `parse_typed_bic`, but omit the head office's branch code, so that BICs compare."""
+    bic = parse_typed_bic(text)
+    return bic[:8] if bic and bic[8:] == 3 * "X" else bic
 
 
 def lei_fault(text: str) -> str | None:

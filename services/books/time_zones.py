@@ -1,7 +1,7 @@
 """Looks up time zones by IANA name, for the `time_zone` setting in books.toml.
 
 UTC is always available. Other zones come from the system's files or from the `tzdata` package,
-which the `books` extra installs because minimal containers have no zone files.
+which is a requirement because minimal containers have no zone files.
 """
 
 from io import BytesIO
@@ -33,4 +33,6 @@ def zone_of(name: str) -> ZoneInfo:
                 "which requires time zone data, but none is installed; install the tzdata "
                 "package from Debian or PyPI"
             ) from None
-        raise ValueError("which is not a known time zone") from None
+        raise ValueError(
+            "which is not a known time zone; use an IANA name such as Europe/Berlin"
+        ) from None

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from tallystick.network.card_numbers import holds_card_number
-from tallystick.network.iso20022.identifier_codes import bic_fault, iban_fault
+from tallystick.network.iso20022.identifier_codes import bic_fault, iban_fault, parse_typed_bic
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.reason_codes import RejectReason
@@ -114,9 +114,10 @@ def parse_payee_query(text: str) -> PayeeQuery:
         fault = iban_fault(iban) or ""
         marks += [] if fault else [iban_mark(iban)]
     capitals = text.upper()
-    if _BANK.fullmatch(capitals) and not _bank_fault(bank := bank_code(capitals)):
+    is_bank = _BANK.fullmatch(capitals) or parse_typed_bic(capitals)
+    if is_bank and not _bank_fault(bank := bank_code(capitals)):
         marks.append(bank_mark(bank))
-    elif (both := _AT_BANK.fullmatch(capitals)) and any(map(str.isdigit, both[2])):
+    if (both := _AT_BANK.fullmatch(capitals)) and any(map(str.isdigit, both[2])):
         marks += [] if _bank_fault(both[1]) else [number_mark(bank_code(both[1]), both[2])]
     return PayeeQuery(tuple(marks), fault)
 
@@ -128,7 +129,7 @@ def compact(text: str) -> str:
 
 def bank_code(text: str) -> str:
     """Normalize a bank code to upper case, and remove the head office suffix from a BIC."""
-    code = "".join(plain(text).upper().split())
+    code = parse_typed_bic(plain(text)) or "".join(plain(text).upper().split())
     is_long = len(code) == BIC_MAX and "/" not in code
     return code.removesuffix(HEAD_OFFICE) if is_long else code
 

@@ -16,7 +16,8 @@ from tallystick.wallet.cli.submission import Sending, send
 from tallystick.wallet.core.outcomes import Interim, Reference
 from tallystick.wallet.core.tx_builder import Terms, uetr_of
 from tallystick.wallet.errors import OutcomeUnknown
-from tallystick.wallet.tabular.typed_times import DATE, date_in, duration_in, time_of_day
+from tallystick.wallet.tabular.clock_times import parse_zoned_time, time_of_day
+from tallystick.wallet.tabular.typed_times import DATE, date_in, duration_in
 
 if TYPE_CHECKING:
     from tallystick.wallet.client import Wallet
@@ -236,18 +237,15 @@ def _typed_time(text: str, option: str, whole_day: time) -> datetime | timedelta
     if not text or (duration := duration_in(text)) is not None:
         return duration if text else None
     try:
-        if DATE.search(text) is None:
+        if (typed_date := DATE.search(text)) is None:
             return datetime.combine(datetime.now().astimezone(), time()) + time_of_day(text)
-        day, clock = date_in(text), DATE.sub("", text).strip(" ,T")
+        day, clock = date_in(text), text[typed_date.end() :].strip(" ,Tt")
         if not clock:
             return datetime.combine(day, whole_day)
-        if clock.endswith("Z") or "+" in clock or "-" in clock:
-            return datetime.combine(day, time.fromisoformat(clock))
-        return datetime.combine(day, time()) + time_of_day(clock)
+        elapsed, zone = parse_zoned_time(clock)
+        return datetime.combine(day, time(), zone) + elapsed
     except Refused as refused:
         raise typer.BadParameter(f"{option}: {refused.detail}") from None
-    except ValueError:
-        raise typer.BadParameter(f"{option} must be {TIME_FORMS}, not {text!r}") from None
 
 
 def _queue_document(queue: "PaymentQueue") -> dict[str, Any]:

@@ -3,6 +3,8 @@
 The ledger knows only instants, so daylight saving time is resolved here, for each day separately.
 """
 
+import re
+import unicodedata
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from datetime import date, datetime, time, timedelta
@@ -11,9 +13,16 @@ from typing import TYPE_CHECKING, Final
 from tallystick.network.wire import bounds
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.network.wire.transactions.queues import BusinessDay, calendar_fault, date_number
+from tallystick.network.wire.transactions.queues import (
+    BusinessDay,
+    calendar_fault,
+    date_number,
+    date_of,
+)
+from tallystick.wallet.core.holiday_file import parse_holidays
 from tallystick.wallet.errors import own_errors
-from tallystick.wallet.tabular.typed_times import date_in, time_of_day
+from tallystick.wallet.tabular.clock_times import time_of_day
+from tallystick.wallet.tabular.typed_times import date_in
 
 if TYPE_CHECKING:
     from zoneinfo import ZoneInfo
@@ -62,7 +71,8 @@ def business_days(
         hours: The time zone, opening hours and weekend.
         first: The first date of the period.
         last: The last date. By default, the period ends after 128 business days.
-        holidays: The dates on which the system is closed.
+        holidays: The dates on which the system is closed. A text can also be a range, such as
+            "2027-12-24 to 2027-12-26".
 
     Returns:
         The days in ascending order.
@@ -71,15 +81,15 @@ def business_days(
         NotSent: A time, date or zone is invalid, the times are out of order, or the period has no
             business day or more than 128.
     """
-    zone, weekend = zone_named(hours.zone), {_weekday(name) for name in hours.weekend}
+    zone = zone_named(hours.zone)
     interbank = hours.interbank_cutoff or hours.closes
     texts = hours.opens, hours.customer_cutoff or interbank, interbank, hours.closes
     offsets = [time_of_day(text) for text in texts]
     offsets[0] -= timedelta(days=hours.opens_day_before)
-    begin, closed = _date(first), set(map(_date, holidays))
-    span = PERIOD_DAYS_MAX if last is None else (_date(last) - begin).days + 1
-    period = (begin + timedelta(days=each) for each in range(min(span, PERIOD_DAYS_MAX)))
-    dates = [day for day in period if day.weekday() not in weekend and day not in closed]
+    begin, closed = _date(first), set[date]()
+    for holiday in holidays:
+        closed.update(parse_holidays(holiday) if isinstance(holiday, str) else [_date(holiday)])
+    dates = business_dates(hours, begin, date.max if last is None else _date(last), closed)
     if not dates:
         raise _refused(f"there is no business day from {begin} to {last or 'any later date'}")
     if last is not None and len(dates) > bounds.CALENDAR_DAYS_MAX:
@@ -96,21 +106,65 @@ def business_days(
     return days
 
 
+def business_dates(
+    hours: OpeningHours, first: date, last: date, holidays: Collection[date]
+) -> list[date]:
+    """Return a period's dates without weekends and holidays, for up to `PERIOD_DAYS_MAX` days."""
+    weekend = {_weekday(name) for name in hours.weekend}
+    span = min((last - first).days + 1, PERIOD_DAYS_MAX)
+    period = (first + timedelta(days=offset) for offset in range(span))
+    return [day for day in period if day.weekday() not in weekend and day not in holidays]
+
+
+def merge_days(
+    coming: Sequence[BusinessDay], days: Sequence[BusinessDay], first: date, last: date
+) -> tuple[BusinessDay, ...]:
+    """Return `coming` with its days from `first` to `last` replaced by `days`.
+
+    Raises `Refused` if one of `days` is outside that period, or if the result has too many days.
+    """
+    if outside := [day for day in days if not first <= date_of(day.date) <= last]:
+        raise _refused(f"business day {date_of(outside[0].date)} is not within {first} to {last}")
+    kept = [day for day in coming if not first <= date_of(day.date) <= last]
+    room = bounds.CALENDAR_DAYS_MAX - len(kept)
+    if len(days) > room:
+        remedy = f"end the new period on {date_of(days[room - 1].date)}" if room > 0 else ""
+        raise _refused(
+            f"a calendar can have at most {bounds.CALENDAR_DAYS_MAX} business days, and "
+            f"{len(kept)} outside the new period stay; {remedy or 'renew it nearer to its end'}"
+        )
+    return tuple(sorted([*kept, *days], key=lambda day: day.date))
+
+
 def zone_named(name: str) -> "ZoneInfo":
-    """Return the time zone with this name or city, ignoring case, or raise `Refused`."""
+    """Return the time zone with this name or city, in any case, or raise `Refused`."""
     from zoneinfo import ZoneInfo, available_timezones
 
-    wanted, names = name.strip().replace(" ", "_").casefold(), sorted(available_timezones())
-    found = [each for each in names if each.casefold() == wanted] or [
-        each for each in names if each.casefold().endswith(f"/{wanted}")
-    ]
-    # These abbreviations are fixed offsets, which would be an hour off for half of the year.
-    if len(found) != 1 or wanted in ("est", "mst"):
+    letters = unicodedata.normalize("NFKD", name.casefold())
+    typed = "".join(letter for letter in letters if not unicodedata.combining(letter))
+    typed = "/".join("_".join(part.split()) for part in typed.split("/"))
+    keys = sorted(available_timezones() - {"localtime", "Factory"})
+    if not keys:
+        raise _refused("no time zone data is installed; install the tzdata package")
+    # These would be an hour off for half of the year. Etc/GMT+1 also has the opposite sign.
+    if re.fullmatch(r"est|mst|(utc|gmt)?_?[-+−]_?0?[1-9].*", typed):
         raise _refused(
-            f"{name!r} is not a known time zone; use an IANA name such as Europe/Berlin or "
-            "America/New_York"
+            f"{name!r} is not a known time zone but a fixed offset, which ignores daylight saving "
+            "time; use an IANA name such as Europe/Berlin or America/New_York"
         )
-    return ZoneInfo(found[0])
+    matches = [key for key in keys if key.casefold() == typed] or [
+        key for key in keys if key.casefold().endswith(f"/{typed}")
+    ]
+    zones = [ZoneInfo(key) for key in matches]
+    if len({_sample_offsets(zone) for zone in zones}) != 1:
+        examples = " or ".join(matches or ("Europe/Berlin", "America/New_York"))
+        raise _refused(f"{name!r} is not a known time zone; use an IANA name such as {examples}")
+    return zones[0]
+
+
+def _sample_offsets(zone: "ZoneInfo") -> tuple[timedelta | None, ...]:
+    """Return a zone's offsets over one year, which are the same for all names of one place."""
+    return tuple(datetime(2030, month, 15, tzinfo=zone).utcoffset() for month in range(1, 13))
 
 
 def _instant_ms(day: date, offset: timedelta, zone: "ZoneInfo") -> int:

@@ -6,19 +6,20 @@ caller supplies the local time zone.
 
 import re
 from collections.abc import Callable
-from datetime import UTC, datetime, time, timedelta
+from datetime import UTC, date, datetime, time, timedelta
 from typing import Final, TypeAlias
 
 from tallystick.network.wire import bounds
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.wallet.tabular.clock_times import parse_zoned_time
 
 Local: TypeAlias = Callable[[datetime], datetime]
 """A function that adds the caller's local UTC offset to a naive datetime."""
 
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
-_ISO_DAY: Final = re.compile(r"[0-9]{4}-?[0-9]{2}-?[0-9]{2}")
-_DAY: Final = re.compile(r"([0-9]{1,2})([./-])([0-9]{1,2})\2([0-9]{4})(?:[ T]+(.+))?")
+_DATE_END: Final = re.compile(r"[\s,Tt_]+")
+_DAY: Final = re.compile(r"([0-9]{1,2})([./-])([0-9]{1,2})\2([0-9]{4})")
 _YEAR_FIRST: Final = re.compile(r"([0-9]{4})([./])([0-9]{1,2})\2([0-9]{1,2})\.?")
 _MISTAKEN: Final = range(36_526, 2_600_000_000)
 """Numbers that are probably not Unix milliseconds, but a spreadsheet serial date (from 2000 on), a
@@ -41,7 +42,7 @@ def moment_ms(text: str, local: Local | None = None) -> int:
                 "date, write it like 2027-03-31"
             )
     else:
-        moment = _moment(text)
+        moment = parse_datetime(text)
         if moment.tzinfo is None:
             if local is None:
                 raise _refused(f"{text!r} has no UTC offset: add one, such as Z or +01:00")
@@ -52,13 +53,22 @@ def moment_ms(text: str, local: Local | None = None) -> int:
     return value
 
 
-def _moment(text: str) -> datetime:
-    plain = with_year_first(text)
+def parse_datetime(text: str, default_time: time = _END_OF_DAY) -> datetime:
+    """Parse a numeric date and a time of day. The result is naive if the text has no UTC offset.
+
+    Raises `Refused` if the text is invalid or ambiguous.
+    """
+    # `datetime.fromisoformat` would read 16.30 as 16:00:00.3, and 2027-03-31+01:00 as one o'clock.
+    day_text, *clock = _DATE_END.split(text.strip(), maxsplit=1)
+    iso = with_year_first(day_text)
     try:
-        moment = datetime.fromisoformat(plain)
-    except ValueError:
+        day = date.fromisoformat(iso)
+        if not clock:
+            return datetime.combine(day, default_time)
+        elapsed, zone = parse_zoned_time(clock[0])
+        return datetime.combine(day, time(), zone) + elapsed
+    except (ValueError, OverflowError, Refused):
         raise _refused(f"{text!r} is not a time such as 2027-03-31T16:00:00Z") from None
-    return datetime.combine(moment, _END_OF_DAY) if _ISO_DAY.fullmatch(plain) else moment
 
 
 def with_year_first(text: str) -> str:
@@ -76,10 +86,11 @@ def with_year_first(text: str) -> str:
     if found[2] != ".":
         if day != month and day <= 12 and month <= 12:
             readings = f"{year}-{month:02}-{day:02} or {year}-{day:02}-{month:02}"
-            raise _refused(f"{text!r} may be {readings}: write it in one of these forms")
+            detail = f"{text!r} may be {readings}: write it in one of these forms"
+            raise Refused(RejectReason.BAD_FIELD, detail, ambiguous=True)
         if month > 12:
             day, month = month, day
-    return f"{year}-{month:02}-{day:02}" + (f"T{found[5]}" if found[5] else "")
+    return f"{year}-{month:02}-{day:02}"
 
 
 def _refused(sentence: str) -> Refused:

@@ -1,47 +1,52 @@
-"""Parses dates, times of day and durations as users type them and spreadsheets display them.
+"""Parses dates and durations as users type them and spreadsheets display them.
 
 Unlike `date_parser`, this module does not convert them to instants, so it needs no time zone.
 """
 
 import re
-import unicodedata
+from collections.abc import Iterable
 from datetime import date, timedelta
 from decimal import Decimal
-from typing import Final
+from typing import Final, Literal
 
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.wallet.tabular.clock_times import normalize_typed_text, parse_zoned_time
 from tallystick.wallet.tabular.date_parser import with_year_first
 
-MONTHS: Final = (
-    "jan",
-    "feb",
-    "mar",
-    "apr",
-    "may",
-    "jun",
-    "jul",
-    "aug",
-    "sep",
-    "oct",
-    "nov",
-    "dec",
+DateOrder = Literal["", "dmy", "mdy"]
+"""Whether 03/04/2027 has the day or the month first. Empty if that is unknown."""
+
+_MONTH_NAMES: Final = (
+    "jan january januar januari jänner janv janvier janeiro",
+    "feb febr february februar februari febrero febbraio févr février fevrier fevereiro",
+    "mar march mär märz maerz mrz mars marts marzo maart março",
+    "apr april aprile avr avril abril",
+    "may mai mayo maggio mei maio",
+    "jun june juni juin junio giugno junho",
+    "jul july juli juil juillet julio luglio julho",
+    "aug august augusti augustus août aout agosto",
+    "sep sept september septembre septiembre settembre setembro",
+    "oct october okt oktober octobre octubre ottobre outubro",
+    "nov november novembre noviembre novembro",
+    "dec december dez dezember déc décembre decembre diciembre dicembre dezembro",
 )
-_MONTH: Final = rf"(?:{'|'.join(MONTHS)})[a-z]*\.?"
-_DAY: Final = r"\d{1,2}(?:st|nd|rd|th|\.)?"
+MONTH_NUMBERS: Final = {
+    name: number for number, names in enumerate(_MONTH_NAMES, 1) for name in names.split()
+}
+"""Months by their lower-case names. A prefix is not enough: the Finnish marraskuu is November."""
+_MONTH: Final = rf"(?=[adefgjlmnos])(?<![a-z])(?:{'|'.join(MONTH_NUMBERS)})\.?"
+_DAY: Final = r"\d{1,2}(?:st|nd|rd|th|er|\.)?"
 
 DATE: Final = re.compile(
-    rf"(?<![\d:])(?:\d{{4}}[-./]\d{{1,2}}[-./]\d{{1,2}}|\d{{1,2}}[-./]\d{{1,2}}[-./]\d{{2,4}}"
-    rf"|{_DAY}[ -]?{_MONTH}[ ,-]*\d{{2,4}}|{_MONTH} ?{_DAY},? \d{{4}}|(?:19|20)\d{{6}})(?![\d:])",
-    re.ASCII | re.IGNORECASE,
+    rf"(?<!\d)(?<!\d:)(?:\d{{4}}[-./]\d{{1,2}}[-./]\d{{1,2}}|\d{{1,2}}[-./]\d{{1,2}}[-./]\d{{2,4}}"
+    rf"|{_DAY}(?:[ -]| of | de )?{_MONTH}(?: de |[ ,-]*)\d{{2,4}}|{_MONTH} ?{_DAY},? \d{{4}}"
+    rf"|(?:19|20)\d{{6}})(?!:?\d)",
+    re.IGNORECASE,
 )
 """Matches text that is meant as a date, even if it is ambiguous or impossible."""
 
-_TIME: Final = re.compile(
-    r"(\d{1,2})(?:[:.h]?([0-5]\d)(?:[:.]?([0-5]\d)(?:[.,]\d+)?)?)? ?(?:([ap])\.? ?m\.?|h|uhr)?",
-    re.ASCII,
-)
-_NAMED_TIMES: Final = {"noon": "12:00", "midday": "12:00"}
+_YEAR_LAST: Final = re.compile(r"(?<![\d./-])(\d\d?)([./-])(\d\d?)\2(\d{4}|\d\d)(?!\d)")
 _DURATION: Final = re.compile(
     r"\+? ?(?:(\d{1,4}(?:[.,]\d{1,2})?) ?(?:h|hrs?|hours?))? ?(?:(\d{1,5}) ?(?:m|mins?|minutes?))?"
     r" ?(?:(\d{1,6}) ?(?:s|secs?|seconds?))?",
@@ -50,57 +55,61 @@ _DURATION: Final = re.compile(
 _YEARS: Final = range(1970, 3000)
 
 
-def date_in(text: str) -> date:
-    """Parse a date such as 2027-03-31, 31.3.2027, 3/31/2027 or "Wed, March 31, 2027".
+def date_in(text: str, order: DateOrder = "") -> date:
+    """Parse a date such as 2027-03-31, 31.3.2027, 3/31/2027 or "Wed, March 31, 2027". A time of day
+    may follow it.
 
-    Raises `Refused` if the text has no date, several dates, or an ambiguous one such as 03/04/2027.
+    Raises `Refused` if the text has no date or several, or an ambiguous one such as 03/04/2027
+    without `order`. For an ambiguous date, its facts include `ambiguous`.
     """
-    found = DATE.findall(_plain(text))
-    if len(found) != 1:
+    before, *others = DATE.split(plain := normalize_typed_text(text))
+    if len(others) != 1 or any(map(str.isdigit, before)) or not _is_time_or_words(others[0]):
         raise _refused(f"{text!r} is not one date such as 2027-03-31")
-    numbers = re.findall(r"\d+", found[0])
-    if all(len(each) < 4 for each in numbers):
+    typed = plain[len(before) : len(plain) - len(others[0])]
+    numbers = re.findall(r"\d+", typed)
+    if all(len(number) < 4 for number in numbers):
         raise _refused(f"{text!r} has a short year: write the date like 2027-03-31")
-    if month := re.search("|".join(MONTHS), found[0]):
-        iso = f"{numbers[1]}-{MONTHS.index(month[0]) + 1:02}-{int(numbers[0]):02}"
+    if months := [word for word in re.findall(r"[^\W\d]+", typed) if word in MONTH_NUMBERS]:
+        iso = f"{numbers[1]}-{MONTH_NUMBERS[months[0]]:02}-{int(numbers[0]):02}"
+    elif order and _YEAR_LAST.fullmatch(typed):
+        day_text, month_text = numbers[:2] if order == "dmy" else numbers[1::-1]
+        iso = f"{numbers[2]}-{month_text:0>2}-{day_text:0>2}"
     else:
-        iso = with_year_first("/".join(numbers) if len(numbers[0]) == 4 else found[0])
+        iso = with_year_first("/".join(numbers) if len(numbers[0]) == 4 else typed)
     try:
         day = date.fromisoformat(iso)
     except ValueError:
         day = date.min
     if day.year not in _YEARS:
-        raise _refused(f"there is no date {text!r}")
+        raise _refused(f"there is no date {text!r}" + (f" in the order {order}" if order else ""))
     return day
 
 
-def time_of_day(text: str) -> timedelta:
-    """Parse a time such as 07:00, 7.30, 17h30, 1730 or "5:30 pm", and return it as the wall-clock
-    time since midnight. 24:00 is the end of the day. Raises `Refused` if the text is not a time.
-    """
-    plain = _plain(text)
-    if found := _TIME.fullmatch(_NAMED_TIMES.get(plain, plain)):
-        hours, minutes, seconds = (int(each or 0) for each in found.groups()[:3])
-        is_valid = found[4] is None or 1 <= hours <= 12
-        if found[4]:
-            hours = hours % 12 + 12 * (found[4] == "p")
-        offset = timedelta(hours=hours, minutes=minutes, seconds=seconds)
-        if is_valid and offset <= timedelta(days=1):
-            return offset
-    raise _refused(f"{text!r} is not a time of day such as 07:00, 5:30 pm or 24:00")
+def _is_time_or_words(text: str) -> bool:
+    if any(map(str.isdigit, text)):
+        try:
+            parse_zoned_time(text.lstrip(" ,t"))
+        except Refused:
+            return False
+    return True
+
+
+def infer_date_order(texts: Iterable[str]) -> DateOrder:
+    """Return the order of day and month that the first unambiguous date shows, or ""."""
+    for match in filter(None, map(_YEAR_LAST.search, texts)):
+        first, second = int(match[1]), int(match[3])
+        if min(first, second) <= 12 < max(first, second):
+            return "dmy" if first > 12 else "mdy"
+    return ""
 
 
 def duration_in(text: str) -> timedelta | None:
     """Parse a duration such as 90m, 1.5h or "1 hour 30 minutes". Return None for other text."""
-    found = _DURATION.fullmatch(_plain(text))
+    found = _DURATION.fullmatch(normalize_typed_text(text))
     if found is None or not any(found.groups()):
         return None
     hours, minutes, seconds = (Decimal((each or "0").replace(",", ".")) for each in found.groups())
     return timedelta(seconds=int(hours * 3_600 + minutes * 60 + seconds))
-
-
-def _plain(text: str) -> str:
-    return " ".join(unicodedata.normalize("NFKC", text).casefold().split())
 
 
 def _refused(detail: str) -> Refused:

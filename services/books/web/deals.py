@@ -5,7 +5,7 @@ that was committed elsewhere is not committed again.
 """
 
 from collections.abc import Mapping, Sequence
-from datetime import datetime
+from datetime import time
 from typing import Final, NamedTuple
 
 from aiohttp import web
@@ -43,6 +43,7 @@ from tallystick.services.books.web.signed_actions import network_terms, redirect
 from tallystick.wallet.core import instruction_builder as build
 from tallystick.wallet.core.deal import Deal, LegTerms, attempt_id, deal_of, wire_legs
 from tallystick.wallet.core.tx_builder import Terms
+from tallystick.wallet.tabular.date_parser import parse_datetime
 
 _LEG_FIELDS: Final = ("payer", "payee", "amount", "asset")
 _LABELS: Final = {"amount_minor": "amount", "leg": "whole leg"}
@@ -205,8 +206,8 @@ async def _entered(visit: PageRequest, terms: Terms, said: Mapping[str, str]) ->
         except Refused as refused:
             raise Refused(refused.reason, f"Leg {number + 1}: {refused.detail}") from None
     try:
-        deadline = datetime.fromisoformat(said.get("settle_by", "").strip())
-    except ValueError:
+        deadline = parse_datetime(said.get("settle_by", ""), default_time=time())
+    except Refused:
         detail = "Enter the deadline as a date and time, such as 2026-12-23T17:00."
         raise Refused(RejectReason.BAD_FIELD, detail) from None
     deadline = deadline.replace(tzinfo=deadline.tzinfo or visit.pages.zone.info)

@@ -12,6 +12,7 @@ from hashlib import sha256
 from typing import Final, TypeVar
 from zlib import crc32
 
+from tallystick.network.iso20022.identifier_codes import normalize_bic
 from tallystick.services.fraud.history.columns import word_of
 from tallystick.services.fraud.payment_record import UNSPECIFIED, CustomerKind, PaymentResult
 
@@ -51,10 +52,10 @@ _KINDS: Final = _spellings(
 _RESULTS: Final = _spellings(
     {
         PaymentResult.SETTLED: "settled booked book completed complete executed posted processed "
-        "paid success successful ok accepted approved acsc accc gebucht",
+        "paid success successful ok accepted approved acsc accc final gebucht",
         PaymentResult.WAITS: "pending held waiting queued pdng vorgemerkt",
         PaymentResult.REFUSED: "rejected refused declined denied failed blocked cancelled canceled "
-        "returned reversed expired rjct abgelehnt",
+        "returned reversed expired revoked canc rjct abgelehnt",
     }
 )
 _IS_CREDIT: Final = _spellings(
@@ -127,11 +128,14 @@ def is_credit(text: str) -> bool:
     return _look_up(_IS_CREDIT, text, "direction", "use debit or credit")
 
 
+@lru_cache(maxsize=4_096)
 def bank_of(text: str, default: int = UNSPECIFIED) -> int:
     """Return a bank's number, or a stable number derived from its BIC or name."""
     if is_null(text):
         return default
-    return int(text) if text.isdecimal() and len(text) < 10 else crc32(word_of(text).encode())
+    if text.isdecimal() and len(text) < 10:
+        return int(text)
+    return crc32(word_of(normalize_bic(text) or text).encode())
 
 
 def tier_of(text: str) -> int:

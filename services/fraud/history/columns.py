@@ -32,7 +32,7 @@ _KIND: Final = "kind type customertype segment"
 PAYMENT_HEADERS: Final[Headers] = {
     "time": _words(
         "timestamp datetime timems time transactiontime bookingtime executiontime createdat "
-        "bookedat settledat credttm zeitstempel zeitpunkt uhrzeit zeit heure"
+        "bookedat settledat blocktime credttm zeitstempel zeitpunkt uhrzeit zeit heure"
     ),
     "date": _words(
         "date transactiondate bookingdate executiondate paymentdate postingdate buchungstag "
@@ -72,6 +72,12 @@ _NOTE: Final = re.compile(r"[(\[].*[)\]]")
 def word_of(text: str) -> str:
     """Reduce a header or a label to lowercase letters and digits without accents."""
     return "".join(filter(str.isalnum, unicodedata.normalize("NFKD", text.casefold())))
+
+
+def unused_headers(header: Sequence[str], columns: Mapping[str, int]) -> str:
+    """Return the quoted headers that `find_columns` assigned to no field, or "" if it used all."""
+    unused = [name for at, name in enumerate(header) if name.strip() and at not in columns.values()]
+    return ", ".join(repr(name[:40]) for name in unused[:40])
 
 
 def find_columns(

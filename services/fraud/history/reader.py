@@ -8,8 +8,9 @@ yielded until the whole file has been validated.
 import heapq
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field
+from datetime import UTC
 from itertools import islice
 from pathlib import Path
 from tempfile import TemporaryFile
@@ -22,17 +23,20 @@ from msgspec.structs import replace
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.money import parse_amount
 from tallystick.services.fraud.feature_settings import FeatureSettings
-from tallystick.services.fraud.history import cells
-from tallystick.services.fraud.history.columns import PAYMENT_HEADERS, word_of
+from tallystick.services.fraud.history import audit_export, cells
+from tallystick.services.fraud.history.columns import PAYMENT_HEADERS, unused_headers, word_of
 from tallystick.services.fraud.history.tables import ExportedTable, MissingColumns, open_table
-from tallystick.services.fraud.history.times import DateOrder, TimeParser, order_shown
+from tallystick.services.fraud.history.times import TimeParser
 from tallystick.services.fraud.payment_record import (
     NO_LIMIT,
     UNSPECIFIED,
     LabelledPayment,
     ObservedPayment,
+    PaymentResult,
 )
+from tallystick.wallet.core.calendar_plan import zone_named
 from tallystick.wallet.tabular.amount_parser import DecimalSign, decimal_sign, plain_amount
+from tallystick.wallet.tabular.typed_times import DateOrder, infer_date_order
 
 FRAUD: Final = "fraud"
 """The pattern of a fraudulent payment whose type the file does not name."""
@@ -65,6 +69,8 @@ class HistoryOptions:
     """The encoding of a file that is not Unicode. Windows-1252 if empty."""
     on_bad_row: Callable[[str], None] | None = None
     """If set, invalid rows are reported to this function and skipped instead of being an error."""
+    on_warning: Callable[[str], None] = lambda _: None
+    """Receives a message if the file may have labels in a column that is not recognized."""
 
 
 def read_history(
@@ -89,7 +95,7 @@ def read_history(
             raise OperationalError(
                 f"unknown field {unknown[0]!r} in --column; use one of {', '.join(PAYMENT_HEADERS)}"
             )
-        table = open_table(path, PAYMENT_HEADERS, options.columns, _missing, options.encoding)
+        table = _open_history(path, options)
         parsed = _RowParser(table, options, settings, names).payments()
         for position, each in enumerate(_without_duplicates(_sorted(parsed))):
             yield replace(each, payment=settings.apply(replace(each.payment, position=position)))
@@ -101,13 +107,27 @@ def read_history(
         raise OperationalError(f"{path}: {error}") from None
 
 
+def _open_history(path: Path, options: HistoryOptions) -> ExportedTable:
+    table = open_table(path, PAYMENT_HEADERS, options.columns, _missing, options.encoding)
+    if audit_export.is_audit_export(table.header):
+        known = audit_export.EXPORT_HEADERS
+        table = open_table(path, known, options.columns, _missing, options.encoding)
+    has_labels = {"label", "pattern"} & table.columns.keys() or "label" in options.columns
+    if not has_labels and (unused := unused_headers(table.header, table.columns)):
+        options.on_warning(
+            f"{path} has no label column, so no payment counts as fraud. The unused columns are "
+            f"{unused}. Specify --column label=HEADER, or --column label= if there are no labels"
+        )
+    return table
+
+
 def start_of(text: str, options: HistoryOptions) -> int:
     """Return the Unix milliseconds of a time that an option names. A date means its start.
 
     Raises:
         OperationalError: The text is not a time.
     """
-    times = TimeParser(options.date_order or order_shown(text), _zone(options.time_zone))
+    times = TimeParser(options.date_order or infer_date_order([text]), _zone(options.time_zone))
     try:
         return times.parse(text if ":" in text or text.isdecimal() else f"{text} 00:00")
     except (ValueError, Refused):
@@ -144,7 +164,8 @@ class _RowParser:
         if not self._asset and "asset" not in columns:
             raise OperationalError("the file has no currency column: specify --asset")
         self._sign = DecimalSign()
-        self._times = TimeParser(options.date_order, _zone(options.time_zone))
+        is_utc = audit_export.is_audit_export(table.header)  # even if its times are not marked
+        self._times = TimeParser(options.date_order, UTC if is_utc else _zone(options.time_zone))
         self._has_positive = self._has_negative = False
         self._infer_formats()
         if self._is_statement and "direction" not in columns and not self._has_negative:
@@ -165,7 +186,7 @@ class _RowParser:
             self._has_positive |= not is_negative and any(map(str.isdigit, amount))
             if not self._sign.mark:
                 self._sign = decimal_sign([(row.number, amount)])
-            self._times.order = self._times.order or order_shown(_time_text(fields))
+            self._times.order = self._times.order or infer_date_order([_time_text(fields)])
             has_fractions |= "." in amount or "," in amount
             whole += self._settings.exponent(fields.get("asset", "").upper() or self._asset) > 0
         is_stated = self._amount == "amount_minor" or "amount" in self._options.columns
@@ -181,7 +202,9 @@ class _RowParser:
         table, errors, bad, good = self._table, list[str](), 0, 0
         for row in table.rows():
             try:
-                payment = self._parse(table.fields(row), row.number)
+                if audit_export.is_bookkeeping(fields := table.fields(row)):
+                    continue
+                payment = self._parse(fields, row.number)
             except (ValueError, Refused) as error:
                 filled = [word_of(each) for each in row.cells if each.strip()]
                 if row.cells == table.header or (filled and filled[0] in _TOTALS):
@@ -206,7 +229,8 @@ class _RowParser:
         asset = fields.get("asset", "").upper() or self._asset
         if not _ASSET.fullmatch(asset):
             raise ValueError(f"{asset!r} is not a currency code such as EUR")
-        amount, is_negative = _unsigned(fields[self._amount])
+        is_release = audit_export.is_release(fields)
+        amount, is_negative = _unsigned(fields["moved_minor" if is_release else self._amount])
         payer, payee = self._parties(fields, is_negative=is_negative)
         limit = fields.get("limit", "")
         payment = ObservedPayment(
@@ -216,7 +240,7 @@ class _RowParser:
             self._account(payee),
             asset,
             self._minor(amount, asset, is_minor=self._amount == "amount_minor"),
-            cells.result_of(fields.get("status", "")),
+            PaymentResult.LET_GO if is_release else cells.result_of(fields.get("status", "")),
             NO_LIMIT if cells.is_null(limit) else self._minor(limit, asset, minimum_minor=0),
             bank=cells.bank_of(fields.get("payer_bank", ""), self._default_bank(fields, payer)),
             payer_kind=cells.kind_of(fields.get("payer_kind", "")),
@@ -290,8 +314,10 @@ def _time_text(fields: Mapping[str, str]) -> str:
 
 def _zone(name: str) -> ZoneInfo | None:
     try:
-        return ZoneInfo(name) if name else None
-    except (ZoneInfoNotFoundError, ValueError, OSError):
+        with suppress(ZoneInfoNotFoundError, ValueError, OSError):
+            return ZoneInfo(name) if name else None
+        return zone_named(name)
+    except Refused:
         raise OperationalError(
             f"unknown time zone {name!r}: use a name such as Europe/Berlin"
         ) from None
@@ -322,7 +348,14 @@ def _without_duplicates(payments: Iterable[LabelledPayment]) -> Iterator[Labelle
         payment = each.payment
         if payment.time_ms != time_ms or len(seen) >= RUN_ROWS:
             time_ms, seen = payment.time_ms, set()
-        key = each.id, payment.payer, payment.payee, payment.amount_minor, payment.went
+        key = (
+            each.id,
+            payment.payer,
+            payment.payee,
+            payment.asset,
+            payment.amount_minor,
+            payment.went,
+        )
         if cells.is_null(each.id) or key not in seen:
             seen.add(key)
             yield each

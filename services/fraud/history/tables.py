@@ -176,15 +176,20 @@ def _parquet_table(path: Path, known: Headers, chosen: Mapping[str, str]) -> Exp
             + pip_install("parquet")
         ) from None
     try:
-        names = parquet.read_schema(path).names
+        names, stored = parquet.read_schema(path).names, parquet.read_metadata(path).schema
     except (arrow.ArrowException, OSError) as error:
         raise OperationalError(f"the Parquet file is damaged: {error}") from None
     columns = find_columns(names, known, chosen)
     wanted = [names[at] for at in columns.values()]
 
-    def texts(column: Any) -> list[str]:
+    # Spark and Hive store instants as INT96, which has no flag to say that they are in UTC.
+    instants = {column.path for column in stored if column.physical_type == "INT96"}
+
+    def texts(batch: Any, name: str) -> list[str]:
+        column = batch[name]
         if arrow.types.is_timestamp(column.type):
-            column = column.cast(arrow.timestamp("ms", column.type.tz), safe=False)
+            zone = "UTC" if name in instants else column.type.tz
+            column = column.cast(arrow.timestamp("ms", zone), safe=False)
         elif arrow.types.is_float32(column.type):  # widening would add digits
             column = column.cast(arrow.string())
         return [_text(each) for each in column.to_pylist()]
@@ -194,7 +199,7 @@ def _parquet_table(path: Path, known: Headers, chosen: Mapping[str, str]) -> Exp
         try:
             with parquet.ParquetFile(path) as file:
                 for batch in file.iter_batches(PART_ROWS, columns=wanted, use_threads=False):
-                    for values in zip(*(texts(batch[name]) for name in wanted), strict=True):
+                    for values in zip(*(texts(batch, name) for name in wanted), strict=True):
                         number += 1
                         by_name = dict(zip(wanted, values, strict=True))
                         yield Row(number, [by_name.get(name, "") for name in names])

@@ -7,36 +7,21 @@ or the month comes first.
 import re
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta, tzinfo
-from typing import Final, Literal
+from typing import Final
 
 from tallystick.wallet.tabular.date_parser import moment_ms
-from tallystick.wallet.tabular.typed_times import MONTHS
-
-DateOrder = Literal["", "dmy", "mdy"]
+from tallystick.wallet.tabular.typed_times import MONTH_NUMBERS, DateOrder
 
 _NUMERIC: Final = re.compile(r"(\d{1,2})([./-])(\d{1,2})\2(\d{4}|\d{2})(?![\d])(.*)")
 _YEAR_FIRST: Final = re.compile(r"(\d{4})[./-](\d{1,2})[./-](\d{1,2})(.*)")
-_DAY_NAMED: Final = re.compile(r"(\d{1,2})[ .-]*([A-Za-z]{3,9})[ .,-]*(\d{4}|\d{2})(?!\d)(.*)")
-_NAMED_DAY: Final = re.compile(r"([A-Za-z]{3,9})\.? (\d{1,2}),? (\d{4})(.*)")
-_CLOCK: Final = re.compile(
-    r"(\d{1,2})(:\d\d(?::\d\d(?:[.,]\d+)?)?) ?([AP]M)? ?(Z|UTC|GMT)? ?([+-]\d\d(?::?\d\d)?)?"
-)
+_DAY_NAMED: Final = re.compile(r"(\d{1,2})[ .-]*([^\W\d]{3,10})[ .,-]*(\d{4}|\d{2})(?!\d)(.*)")
+_NAMED_DAY: Final = re.compile(r"([^\W\d]{3,10})\.? (\d{1,2}),? (\d{4})(.*)")
 _NUMBER: Final = re.compile(r"\d+([.,]\d+)?")
 _SPREADSHEET_EPOCH: Final = datetime(1899, 12, 30)  # noqa: DTZ001  # serial dates are local
 _SERIAL_DAYS: Final = range(29_221, 73_051)
 """Spreadsheet serial dates from 1980 to 2099."""
 _PLAUSIBLE_MS: Final = range(315_532_800_000, 4_102_444_800_000)
 """Unix milliseconds from 1980 to 2099."""
-
-
-def order_shown(text: str) -> DateOrder:
-    """Return the order of day and month that a date proves, or "" if it proves neither."""
-    found = _NUMERIC.fullmatch(text)
-    if found is None:
-        return ""
-    if int(found[1]) > 12 >= int(found[3]):
-        return "dmy"
-    return "mdy" if int(found[3]) > 12 >= int(found[1]) else ""
 
 
 @dataclass(slots=True)
@@ -105,12 +90,6 @@ class TimeParser:
             month, day, year, rest = found.groups()
         else:
             return text
-        if month[:3].lower() in MONTHS:
-            month = str(MONTHS.index(month[:3].lower()) + 1)
+        month = str(MONTH_NUMBERS.get(month.casefold(), month))
         date = f"{year if len(year) == 4 else '20' + year}-{month:0>2}-{day:0>2}"
-        if not (rest := rest.upper().lstrip(" ,T:")):
-            return date
-        if (clock := _CLOCK.fullmatch(rest)) is None:
-            return f"{date}T{rest}"
-        hour = int(clock[1]) % 12 + 12 * (clock[3] == "PM") if clock[3] else int(clock[1])
-        return f"{date}T{hour:02}{clock[2]}{clock[5] or ('Z' if clock[4] else '')}"
+        return f"{date}T{rest}" if (rest := rest.lstrip(" ,Tt:")) else date

@@ -4,6 +4,7 @@ from typing import NamedTuple
 
 from sqlalchemy import Connection, inspect
 
+from tallystick.network.iso20022.identifier_codes import parse_typed_bic
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.genesis import Genesis
 from tallystick.services.books.read_snapshot import Books
@@ -85,4 +86,6 @@ async def search(books: Books, bank: int, text: str, threshold: int) -> tuple[Li
     if not (versions := await books.database.read(list_versions, bank)):
         raise OperationalError(f"bank {bank} has no sanctions list; import one first")
     lists = await load_lists(books.database, versions, threshold)
-    return lists.matches(ScreenedParty(text, "", identifiers=(compact(text),)))
+    return lists.matches(
+        ScreenedParty(text, "", identifiers=(parse_typed_bic(text) or compact(text),))
+    )

@@ -7,7 +7,10 @@ import pytest
 
 from tallystick import OpeningHours, business_days
 from tallystick.network.wire.errors import Refused
-from tallystick.wallet.tabular.typed_times import date_in, duration_in, time_of_day
+from tallystick.wallet.core.calendar_plan import zone_named
+from tallystick.wallet.tabular.clock_times import parse_zoned_time, time_of_day
+from tallystick.wallet.tabular.date_parser import parse_datetime
+from tallystick.wallet.tabular.typed_times import date_in, duration_in
 
 BERLIN = OpeningHours("Europe/Berlin", "7:00", "6 pm", customer_cutoff="17h")
 
@@ -63,3 +66,41 @@ def test_dates_times_and_durations_are_read_as_typed() -> None:
     for wrong in ("25:00", "13pm", "7:5", "17:60", ""):
         with pytest.raises(Refused, match="not a time of day"):
             time_of_day(wrong)
+
+
+@pytest.mark.parametrize(
+    ("name", "summer_hours"),
+    [(" europe / zürich", 2), ("São Paulo", -3), ("Istanbul", 3), ("utc", 0), ("Etc/GMT+1", -1)],
+)
+def test_time_zone_is_read_as_typed(name: str, summer_hours: int) -> None:
+    assert datetime(2027, 7, 1, tzinfo=zone_named(name)).utcoffset() == timedelta(
+        hours=summer_hours
+    )
+
+
+@pytest.mark.parametrize("name", ["GMT+1", "gmt-5", "UTC +2", "+01:00", "localtime", "West", "IST"])
+def test_offset_or_ambiguous_name_is_not_a_time_zone(name: str) -> None:
+    with pytest.raises(Refused, match="use an IANA name"):
+        zone_named(name)
+
+
+@pytest.mark.parametrize("text", ["0.3750", "17:30-18:00", "17:30 CET", "17:30+15:00", "13:00 am"])
+def test_time_of_day_is_never_read_in_part(text: str) -> None:
+    with pytest.raises(Refused, match="not a time of day"):
+        parse_zoned_time(text)
+
+
+@pytest.mark.parametrize(
+    "text",
+    ["31.03.2027 16.30Z", "2027/3/31 4:30 pm UTC", "2027-03-31t18h30 GMT+2", "20270331T1130−05"],
+)
+def test_date_and_time_are_read_as_typed(text: str) -> None:
+    assert parse_datetime(text) == datetime(2027, 3, 31, 16, 30, tzinfo=UTC)
+
+
+def test_date_is_never_read_in_part() -> None:
+    with pytest.raises(Refused, match="is not a time"):
+        parse_datetime("2027-03-31+01:00")
+    for text in ("24-26 March 2027", "24./25.03.2027", "2027-03-24/25", "2027-03-24 & 25"):
+        with pytest.raises(Refused, match="is not one date"):
+            date_in(text)

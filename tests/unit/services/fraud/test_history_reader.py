@@ -5,12 +5,14 @@ from datetime import UTC, datetime
 from decimal import Decimal
 from pathlib import Path
 
+import pyarrow as pa
+import pyarrow.parquet as pq
 import pytest
 
 from tallystick.network.wire.errors import OperationalError
 from tallystick.services.fraud.feature_settings import FeatureSettings
 from tallystick.services.fraud.history import reader, tables
-from tallystick.services.fraud.history.cells import OTHER_BANK, account_of
+from tallystick.services.fraud.history.cells import OTHER_BANK, account_of, bank_of
 from tallystick.services.fraud.history.reader import HistoryOptions, read_history
 from tallystick.services.fraud.payment_record import CustomerKind, LabelledPayment
 
@@ -162,3 +164,27 @@ def test_parquet_without_pyarrow_names_the_extra(tmp_path, monkeypatch):
     monkeypatch.setitem(sys.modules, "pyarrow", None)
     with pytest.raises(OperationalError, match=r"requires pyarrow.*\[parquet\]"):
         read(tmp_path, b"PAR1")
+
+
+def test_int96_times_are_instants_in_any_time_zone(tmp_path: Path) -> None:
+    columns = {"time": [FIRST], "payer": ["A"], "payee": ["B"], "amount": [1.5], "asset": ["EUR"]}
+    path = tmp_path / "spark.parquet"
+    pq.write_table(
+        pa.table(columns), path, use_deprecated_int96_timestamps=True, store_schema=False
+    )
+    (row,) = read_history(path, HistoryOptions(time_zone="new york"))
+    assert row.payment.time_ms == FIRST.timestamp() * 1_000
+
+
+def test_unrecognized_label_column_gives_a_warning(tmp_path: Path) -> None:
+    text, warnings = HEAD.replace("label", "chargeback") + "2027-03-04 9.00,A,B,1.50,EUR,1\n", []
+    (row,) = read(tmp_path, text, on_warning=warnings.append)
+    assert (row.is_labelled, row.payment.time_ms) == (False, FIRST.timestamp() * 1_000)
+    assert "'chargeback'. Specify --column label=HEADER" in warnings.pop()
+    for header, is_fraud in (("chargeback", True), ("", False)):
+        (row,) = read(tmp_path, text, columns={"label": header}, on_warning=warnings.append)
+        assert (row.is_fraud, warnings) == (is_fraud, [])
+
+
+def test_spellings_of_one_bic_are_one_bank() -> None:
+    assert bank_of("deut de ff") == bank_of("DEUTDEFFXXX") != bank_of("DEUTDEFF500")

@@ -11,6 +11,7 @@ import pytest
 from tallystick.cli.audit.query import connect
 from tallystick.network.wire.transactions.controls import RestrictionFlag
 from tallystick.node.maintenance.export.tables import TABLES
+from tallystick.services.fraud.history.reader import HistoryOptions, read_history
 from tests.unit.node.maintenance.export.histories import (
     FIRST,
     FOURTH,
@@ -22,7 +23,7 @@ from tests.unit.node.maintenance.export.histories import (
     export,
     upgrade,
 )
-from tests.vectors.levels.play import HOUR_MS, Play
+from tests.vectors.levels.play import HOUR_MS, START_MS, Play
 from tests.vectors.levels.queues import TIMED, Queueing
 
 DOCS = Path(__file__).parents[5] / "docs"
@@ -155,6 +156,23 @@ def test_markers_do_not_count_as_payments(deadlines: Path) -> None:
     with connect(deadlines) as database:
         assert database.execute(QUERIES[0]).fetchall()[0] == (FIRST, "EUR", 4, 821)
         assert [row[3] for row in database.execute(QUERIES[8]).fetchall()] == [1]
+
+
+def test_fraud_history_has_attempts_and_releases_but_no_bookkeeping(deadlines: Path) -> None:
+    days = [read_history(deadlines / f"day={day}/payments.parquet") for day in (FIRST, SECOND)]
+    rows = [(row.payment.amount_minor, row.payment.went.name) for day in days for row in day]
+    assert rows == [
+        *((1, "SETTLED"), (20, "SETTLED"), (300, "SETTLED"), (4_000, "WAITS"), (500, "SETTLED")),
+        (4_000, "LET_GO"),
+    ]
+
+
+def test_fraud_history_reads_exported_times_as_utc(original: Path, mixed: Path) -> None:
+    name, options = f"day={FIRST}/payments.parquet", HistoryOptions(time_zone="Asia/Tokyo")
+    expected = list(read_history(original / name))
+    assert expected[-1].payment.time_ms == START_MS + (23 * 60 + 50) * 60_000
+    assert list(read_history(original / name, options)) == expected
+    assert list(read_history(mixed / name, options)) == expected
 
 
 def test_orders_show_each_blocked_amount_once(deadlines: Path) -> None:

@@ -1,0 +1,160 @@
+"""Reads holidays from typed text, and from a text, CSV or spreadsheet file with one per row.
+
+A holiday that is missed stays a business day. Every number in a row must therefore be part of a
+date or be known to mean something else, and any other row is refused.
+"""
+
+import re
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from datetime import date, timedelta
+from typing import Final
+
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.wallet.tabular.clock_times import normalize_typed_text
+from tallystick.wallet.tabular.rows import Row, Table, bare
+from tallystick.wallet.tabular.typed_times import (
+    DATE,
+    MONTH_NUMBERS,
+    DateOrder,
+    date_in,
+    infer_date_order,
+)
+
+RANGE_DAYS_MAX: Final = 31
+"""The longest range of holidays. A longer one is a mistyped date, or the period of a title."""
+
+_THROUGH: Final = r"-|\.\.+|to|till|until|through|thru|bis|au|al|t/m"
+_AND: Final = r"/|&|\+|and|und|et|y|en"
+_SUFFIX: Final = r"(?:st|nd|rd|th|er|e|\.)"
+_JOINER: Final = re.compile(rf"\s*(?:({_THROUGH})|{_AND})\s*")
+_FIRST_DAY: Final = re.compile(rf"(?<![\w.:/-])(\d\d?){_SUFFIX}? ?(?:({_THROUGH})|{_AND}) ?$")
+"""The start of "24-26 March 2027" or of "24./25.03.2027"."""
+_HARMLESS_NUMBERS: Final = re.compile(
+    r"t?00:00(?::00(?:\.0+)?)?(?:z|[-+]\d\d:\d\d)?"  # midnight, as in a database's export
+    r"|\b(?:19|20)\d\d(?:[-/](?:20)?\d\d)?\b|\b(?:target|t)2s?\b|\b(?:day|tag) [1-9]\b(?! ?[-&+/])"
+)
+_ORDINAL: Final = re.compile(rf"\b(\d\d?)({_SUFFIX}?) (?:of )?([^\W\d]+)")
+_MONTH_FIRST: Final = re.compile(rf"\b([^\W\d]+) (\d\d?){_SUFFIX}?\b")
+_COUNTER_HEADERS: Final = frozenset(("#", "no", "nr", "n°", "id", "index", "number", "week", "kw"))
+_CELL_ERROR: Final = re.compile(r"#(?:n/a|nv|[a-z/0]+[!?])|#{3,}")
+
+
+@dataclass(slots=True)
+class HolidayFile:
+    """The contents of a holiday file."""
+
+    dates: set[date] = field(default_factory=set)
+    titles: list[str] = field(default_factory=list)
+    """The rows above the first date, for the user to confirm that none is a holiday."""
+
+
+def parse_holidays(text: str, order: DateOrder = "") -> list[date]:
+    """Return the days that a text names: one date, two such as "24./25.03.2027", or a range such as
+    "24-26 March 2027" or "2027-12-31 to 2028-01-02". The text may include the holiday's name.
+
+    Raises `Refused` if the text has no date, or has numbers that may be further days.
+    """
+    plain = normalize_typed_text(text)
+    matches = list(DATE.finditer(plain))
+    if not matches:
+        raise _refused(f"{text!r} is not a date such as 2027-03-31")
+    days = [date_in(match[0], order) for match in matches]
+    before, after, joiner = plain[: matches[0].start()], plain[matches[-1].end() :], None
+    is_range, is_complete = False, len(days) == 1
+    if len(days) == 2:
+        joiner = _JOINER.fullmatch(plain[matches[0].end() : matches[1].start()])
+        is_range, is_complete = bool(joiner and joiner[1]), joiner is not None
+    elif is_complete and (first := _FIRST_DAY.search(before)):
+        starts_with_day = re.match(rf"0?{days[0].day}\D", matches[0][0])
+        if starts_with_day and 0 < int(first[1]) < days[0].day:
+            days.insert(0, days[0].replace(day=int(first[1])))
+            before, is_range = before[: first.start()], bool(first[2])
+    if not is_complete or _has_unexplained_number(f"{before} | {after}", days):
+        raise _refused(
+            f"{text!r} may name more than one day: write one date such as 2027-03-24, or a range "
+            "such as 2027-03-24 to 2027-03-26, and no other numbers"
+        )
+    if not is_range:
+        return days
+    count = (days[1] - days[0]).days + 1
+    if not 1 <= count <= RANGE_DAYS_MAX:
+        raise _refused(f"the range {text!r} must ascend, and have at most {RANGE_DAYS_MAX} days")
+    return [days[0] + timedelta(days=offset) for offset in range(count)]
+
+
+def read_holiday_file(tables: Sequence[Table], order: DateOrder = "") -> HolidayFile:
+    """Read the result of `tables_in`. Only comments and the rows above the first date may lack one.
+
+    Raises `Refused` with the number of the first row that is not read completely.
+    """
+    sheets = [table for table in tables if table.is_grid]
+    holidays = HolidayFile()
+    # The tables of a text file are readings of the same lines with different separators.
+    for table in sheets or [min(tables, key=_rank_separator)]:
+        _read_table(table, order, holidays, f"sheet {table.name!r}, " if len(sheets) > 1 else "")
+    return holidays
+
+
+def _rank_separator(table: Table) -> tuple[int, int]:
+    rows = list(table.rows())
+    return sum(bool(row.fault) for row in rows), -sum(len(row.cells) > 1 for row in rows)
+
+
+def _read_table(table: Table, order: DateOrder, holidays: HolidayFile, sheet: str) -> None:
+    rows = [row for row in table.rows() if not _is_comment(row)]
+    order = order or infer_date_order(cell for row in rows for cell in row.cells)
+    counters: set[int] = set()
+    has_begun = False
+    for row in rows:
+        cells = [bare(cell) for cell in row.cells]
+        text = " ".join(
+            cell for at, cell in enumerate(cells) if not (at in counters and cell.isdecimal())
+        ).strip()
+        if not (has_begun or row.fault) and _is_title(normalize_typed_text(text)):
+            names = (cell.casefold().rstrip(".") for cell in cells)
+            counters = {at for at, name in enumerate(names) if name in _COUNTER_HEADERS}
+            holidays.titles.append(f"{sheet}row {row.number} ({text[:60]!r})")
+            continue
+        try:
+            if row.fault or row.struck_cells:
+                raise _refused(row.fault or "it is struck through: delete it, or remove the line")
+            holidays.dates.update(parse_holidays(text, order))
+        except Refused as refused:
+            detail = f"{sheet}row {row.number}: {refused.detail}"
+            raise Refused(refused.reason, detail, **refused.facts) from None
+        has_begun = True
+
+
+def _is_comment(row: Row) -> bool:
+    """Return whether a row starts with #, other than as a header or as a spreadsheet's error."""
+    first, *others = [cell.strip().casefold() for cell in row.cells if cell.strip()] or [""]
+    is_cell = first == "#" or _CELL_ERROR.fullmatch(first)
+    return first.startswith("#") and not (others and is_cell)
+
+
+def _is_title(text: str) -> bool:
+    has_error = any(_CELL_ERROR.fullmatch(word) for word in text.split())
+    return not (has_error or DATE.search(text) or _has_unexplained_number(text, ()))
+
+
+def _has_unexplained_number(text: str, days: Sequence[date]) -> bool:
+    """Return whether a text has a number other than a year or part of a holiday's name."""
+
+    def is_known_day(number: str, month: str) -> bool:
+        return any((day.day, day.month) == (int(number), MONTH_NUMBERS.get(month)) for day in days)
+
+    def remove_ordinal(match: re.Match[str]) -> str:
+        number, suffix, word = match.groups()  # "4th of July", or "2. Weihnachtstag"
+        is_noun = (len(word) > 4 or word in ("day", "tag")) and not _JOINER.fullmatch(word)
+        is_name = days and suffix and len(number) == 1 and is_noun and word not in MONTH_NUMBERS
+        return "" if is_name or is_known_day(number, word) else match[0]
+
+    text = _ORDINAL.sub(remove_ordinal, _HARMLESS_NUMBERS.sub("", text))
+    text = _MONTH_FIRST.sub(lambda name: "" if is_known_day(name[2], name[1]) else name[0], text)
+    return any(map(str.isdigit, text))
+
+
+def _refused(detail: str) -> Refused:
+    return Refused(RejectReason.BAD_FIELD, detail)

@@ -1,0 +1,62 @@
+"""Parses times of day, with or without a UTC offset, as users type them and spreadsheets display
+them.
+"""
+
+import re
+import unicodedata
+from datetime import UTC, timedelta, timezone
+from typing import Final
+
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.reason_codes import RejectReason
+
+_TIME: Final = re.compile(
+    r"(?P<hours>\d{1,2})(?:(?:(?P<mark>[:.]?)| ?h ?)(?P<minutes>[0-5]\d)"
+    r"(?:(?(mark)(?P=mark)|:)(?P<seconds>[0-5]\d)(?:[.,](?P<fraction>\d+))?)?)?"
+    r" ?(?:(?P<half>[ap])\.? ?m\.?|h|hrs|uhr)?",
+    re.ASCII,
+)
+"""Minutes and seconds need the same separator, so that the day fraction 0.3750 is not 00:37:50."""
+_NAMED_TIMES: Final = {"noon": "12:00", "12 noon": "12:00", "midday": "12:00"}
+_OFFSET: Final = re.compile(
+    r"(?:z|utc|gmt|(?:(?:utc|gmt) ?)?([-+])(0?\d|1[0-4])(?::?([0-5]\d))?)$", re.ASCII
+)
+_DASHES: Final = str.maketrans(dict.fromkeys("‐‑‒–—−", "-"))
+
+
+def time_of_day(text: str) -> timedelta:
+    """Parse a time such as 07:00, 7.30, 17h30, 1730 or "5:30 pm", and return it as the wall-clock
+    time since midnight. 24:00 is the end of the day. Raises `Refused` if the text is not a time.
+    """
+    plain = normalize_typed_text(text)
+    if match := _TIME.fullmatch(_NAMED_TIMES.get(plain, plain)):
+        hours, minutes, seconds = (
+            int(match[unit] or 0) for unit in ("hours", "minutes", "seconds")
+        )
+        is_valid = match["half"] is None or 1 <= hours <= 12
+        if match["half"]:
+            hours = hours % 12 + 12 * (match["half"] == "p")
+        micros = int((match["fraction"] or "")[:6].ljust(6, "0"))
+        elapsed = timedelta(hours=hours, minutes=minutes, seconds=seconds, microseconds=micros)
+        if is_valid and elapsed <= timedelta(days=1):
+            return elapsed
+    detail = f"{text!r} is not a time of day such as 07:00, 5:30 pm or 24:00"
+    raise Refused(RejectReason.BAD_FIELD, detail)
+
+
+def parse_zoned_time(text: str) -> tuple[timedelta, timezone | None]:
+    """Parse a time of day that may end in Z, UTC, +02:00 or GMT+2. Return the wall-clock time since
+    midnight and the offset, if any. Raises `Refused` if the text is not a time.
+    """
+    plain = normalize_typed_text(text)
+    if (match := _OFFSET.search(plain)) is None:
+        return time_of_day(text), None
+    sign, hours, minutes = match.groups("")
+    offset = timedelta(hours=int(hours or 0), minutes=int(minutes or 0))
+    zone = timezone(-offset if sign == "-" else offset) if offset else UTC
+    return time_of_day(plain[: match.start()]), zone
+
+
+def normalize_typed_text(text: str) -> str:
+    """Return text in lower case, with ordinary digits, hyphens and single spaces."""
+    return " ".join(unicodedata.normalize("NFKC", text).translate(_DASHES).casefold().split())
