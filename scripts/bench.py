@@ -11,6 +11,7 @@ from collections.abc import Callable
 
 from benches import (
     amlsim,
+    block_budget,
     books,
     cache,
     controls,
@@ -62,6 +63,10 @@ BENCHES: dict[str, tuple[str, Callable[[list[str]], int]]] = {
     "controls": (
         "what limit rows and open authorizations add to a payment's cost, compared in one process",
         controls.main,
+    ),
+    "budget": (
+        "the most expensive block of each transaction type, compared with a block of transfers",
+        block_budget.main,
     ),
     "queues": (
         "what empty and full queues add to other payments' cost, compared in one process",
