@@ -47,8 +47,8 @@ class Candidate(NamedTuple):
 
     def describe(self, ratio: float) -> str:
         """Return the block's row of the table."""
-        _, transactions, settled, work, size_bytes = self.cost
-        counts = f"{transactions:7}{settled:9}{work:9}{size_bytes // 1000:8}"
+        _, transactions, rejected, work, size_bytes = self.cost
+        counts = f"{transactions:7}{rejected:9}{work:9}{size_bytes // 1000:8}"
         return f"{self.kind.__name__:16}{self.shape:20}{counts}{ratio:8.2f}"
 
 
@@ -86,7 +86,7 @@ def main(words: list[str]) -> int:
     baseline = plain.cut_block(build_transfers(plain))
     baseline_s = min(baseline.measure().seconds for _ in range(options.rounds))
     print(f"A full block of transfers takes {baseline_s * 1000:.0f} ms.")
-    print(f"{'type':16}{'accounts':20}{'count':>7}{'settled':>9}{'work':>9}{'kB':>8}{'ratio':>8}")
+    print(f"{'type':16}{'accounts':20}{'count':>7}{'rejected':>9}{'work':>9}{'kB':>8}{'ratio':>8}")
     slowest: dict[type, Candidate] = {}
     largest_bytes = 0
     for shape in options.shape or SHAPES:

@@ -12,7 +12,8 @@ from typing import Any, Final, TypeAlias
 
 from msgspec.structs import replace
 
-from benches.crafted_ledger import BANK, HOUR_MS, KEY, MEASURED_MS, CraftedLedger
+from benches.crafted_ledger import BANK, HOUR_MS, MEASURED_MS, ROOT_SECRET, CraftedLedger
+from tallystick.network.proofs.governance_records import AppointmentRecord, replaced
 from tallystick.network.wire import bounds
 from tallystick.network.wire import transactions as tx
 from tallystick.network.wire.digest import ZERO
@@ -28,7 +29,7 @@ Builder: TypeAlias = Callable[[CraftedLedger], Bodies]
 
 _DAY_MS: Final = 24 * HOUR_MS
 _LATER_MS: Final = MEASURED_MS + _DAY_MS
-_TEN_SECRETS: Final = tuple(range(KEY, KEY + bounds.SIGNATURES_MAX))
+_TEN_SECRETS: Final = tuple(range(ROOT_SECRET, ROOT_SECRET + bounds.SIGNATURES_MAX))
 _TEN_KEYS: Final = tuple(sorted(spend_key(secret).public_key.format() for secret in _TEN_SECRETS))
 _NO_CHANGE: Final = {"limits": (), "tiers": (), "assets": (), "roles": ()}
 
@@ -219,9 +220,13 @@ def _build_reorderings(crafted: CraftedLedger) -> Bodies:
 
 def _build_appointments(crafted: CraftedLedger) -> Bodies:
     two_above = tuple(tx.TwoAbove(code, 1) for code in crafted.assets)
+    current = None
     for reviewers in crafted.groups(bounds.DECIDERS_MAX):
-        fields = {"deciders": reviewers, "two_above": two_above, "replaces": ZERO}
-        yield crafted.sign(tx.Appoint, crafted.root, **fields)
+        fields = {"deciders": reviewers, "two_above": two_above, "replaces": replaced(current)}
+        body = crafted.sign(tx.Appoint, crafted.root, **fields)
+        signed = crafted.ledger.height + 1, crafted.root, body.transaction.id
+        current = AppointmentRecord(1, reviewers, two_above, *signed)
+        yield body
 
 
 _SPARE: Final = {"member": NodeId(2), "spare": NodeId(101), "vote_key": ZERO, "tls_key_hash": ZERO}

@@ -1,7 +1,7 @@
 """An in-memory ledger whose accounts are as expensive to use as a given shape allows.
 
 The accounts, limit rows and counters are written directly into the genesis state. Pending payments
-are created by real transactions. Every account has the same key.
+are created by real transactions. All customers' accounts have the same key.
 """
 
 import gc
@@ -35,6 +35,7 @@ from tallystick.network.proofs.incoming_findings import (
     IncomingHead,
 )
 from tallystick.network.proofs.quorum_certificates import Certificate, CertVote
+from tallystick.network.proofs.receipts import OUTCOME, Status
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.errors import present
 from tallystick.network.wire.genesis import AssetEntry, Genesis, Parameters, RuleEntry
@@ -55,7 +56,8 @@ MEASURED_MS: Final = CREATED_MS + 2 * HOUR_MS
 """The time of the measured block. The blocks that prepare it are two hours older."""
 BANK: Final = 3
 """The bank of all accounts. It also governs the network and issues every asset."""
-KEY: Final = 3
+ROOT_SECRET: Final = 3
+CUSTOMER_SECRET: Final = 40
 
 _UNSIGNED_VOTES: Final = (CertVote(NodeId(0), bytes(64)),)
 _AMOUNT_MINOR: Final = 2**40
@@ -81,7 +83,7 @@ class BlockCost(NamedTuple):
 
     seconds: float
     transactions: int
-    settled: int
+    rejected: int
     work: int
     size_bytes: int
 
@@ -136,7 +138,10 @@ class CraftedLedger:
             window = window.with_payment(window.hour + 1, _AMOUNT_MINOR)
         balances = tuple((code, _AMOUNT_MINOR) for code in self.assets)
         sent = tuple((code, window) for code in self.assets if shape.history_hours)
-        keys, stored_controls = (spend_key(KEY).public_key.format(),), controls.encoded()
+        keys, stored_controls = (
+            (spend_key(CUSTOMER_SECRET).public_key.format(),),
+            controls.encoded(),
+        )
         accounts: dict[bytes, Account] = {}
         for serial, account_id in enumerate(self.accounts, start=10**6):
             seed = sha256(account_id).digest()[:16]
@@ -155,7 +160,7 @@ class CraftedLedger:
         """Return a signed transaction that is valid in every block of the benchmark."""
         envelope = {"chain": self.network.chain, "lane": 0, "account": sender, "id": self.next_id()}
         envelope |= {"valid_until_ms": MEASURED_MS + HOUR_MS, "payload_root": ZERO}
-        secrets = fields.pop("secrets", (KEY,))
+        secrets = fields.pop("secrets", (ROOT_SECRET if sender == self.root else CUSTOMER_SECRET,))
         body = self.checker.check(encode(self.network.signed(kind(**envelope | fields), *secrets)))
         if not isinstance(body, CheckedBody):
             raise SystemExit(f"the benchmark built an invalid {kind.__name__}: {body}")
@@ -229,7 +234,9 @@ class CraftedBlock:
         changes = layer.changes
         parts = (*raws, *changes.outcomes, *changes.findings, changes.incoming)
         size_bytes = sum(map(len, parts)) + sum(len(payment.raw) for payment in changes.ended)
-        return BlockCost(seconds, len(bodies), changes.reasons.count(0), changes.work, size_bytes)
+        outcomes = map(OUTCOME.decode_own, changes.outcomes[: len(bodies)])
+        rejected = sum(outcome.status == Status.REJECTED for outcome in outcomes)
+        return BlockCost(seconds, len(bodies), rejected, changes.work, size_bytes)
 
 
 def _finalize(ledger: Ledger, layer: Layer) -> None:

@@ -41,7 +41,7 @@ _CALENDAR_PAUSE_MS = 700
 """The least time between two calendars of an asset, so that most are not stale."""
 
 
-def _scarce(move: Move) -> Move:
+def in_scarce_asset(move: Move) -> Move:
     """Return a move that uses one of the scarce assets, usually the last."""
 
     def run(workload: "BusyDay") -> list[Transaction]:
@@ -188,20 +188,20 @@ class BusyDay(Queueing):
         (3, open_customer, 10),
         (3, fund_poorest, 8),
         (3, replace_keys, 2),
-        (3, _scarce(add_liquidity), 5),
+        (3, in_scarce_asset(add_liquidity), 5),
         (4, name_settlement_account, 2),
-        (4, _scarce(Settling.change_limits), 1),
-        (4, _scarce(Settling.restrict_for_a_while), 1),
+        (4, in_scarce_asset(Settling.change_limits), 1),
+        (4, in_scarce_asset(Settling.restrict_for_a_while), 1),
         (5, Settling.deal, 4),
-        (5, _scarce(Settling.authorize_payment), 1),
-        (5, _scarce(Queueing.pay_or_queue), 2),
-        (6, _scarce(Queueing.pay_or_queue), 12),
-        (6, _scarce(pay_later), 4),
-        (6, _scarce(Queueing.gridlock), 7),
-        (6, _scarce(Queueing.flood), 1),
+        (5, in_scarce_asset(Settling.authorize_payment), 1),
+        (5, in_scarce_asset(Queueing.pay_or_queue), 2),
+        (6, in_scarce_asset(Queueing.pay_or_queue), 12),
+        (6, in_scarce_asset(pay_later), 4),
+        (6, in_scarce_asset(Queueing.gridlock), 7),
+        (6, in_scarce_asset(Queueing.flood), 1),
         (6, pay_back, 7),
         (6, reorder, 7),
         (6, revoke, 3),
-        (6, _scarce(set_calendar), 12),
-        (6, _scarce(extend_day), 3),
+        (6, in_scarce_asset(set_calendar), 12),
+        (6, in_scarce_asset(extend_day), 3),
     )

@@ -143,6 +143,9 @@ BUSY_FROM = 18_002_000
 capacity for their traffic, so that most runs queue, net and close a business day.
 """
 
+STRICT_FROM = 19_000_000
+"""The first seed, for both engines, that reaches protocol level 7, mostly with payments pending."""
+
 ACCIDENTS = ("clock-set", "sick-disk")
 """Faults that only the seventh random stream draws, each in most of its runs. These runs have no
 other clock jumps.

@@ -49,6 +49,7 @@ from tests.sim.plan import (
     SCORING_FROM,
     SET_BACK,
     SETTLING_FROM,
+    STRICT_FROM,
     WAITING_FROM,
     Engine,
     Plan,
@@ -57,6 +58,7 @@ from tests.sim.plan import (
 from tests.sim.queueing import Queueing
 from tests.sim.raising import Raising, RaisingInSteps
 from tests.sim.settling import Settling
+from tests.sim.strict_day import StrictDay
 from tests.sim.tending import Tending
 from tests.sim.workload import Attempt, Workload
 from tests.sim.world import OBSERVER, Host, MakeReplica, World
@@ -66,7 +68,12 @@ CALM_MS = 2_500
 
 OPEN = "admitted transactions are open"
 
-WORKLOADS = {SETTLING_FROM: Settling, QUEUEING_FROM: Queueing, BUSY_FROM: BusyDay}
+WORKLOADS = {
+    SETTLING_FROM: Settling,
+    QUEUEING_FROM: Queueing,
+    BUSY_FROM: BusyDay,
+    STRICT_FROM: StrictDay,
+}
 """The workloads of protocol level 4 and later, by their first seed in ascending order."""
 
 RECEIPTS_SAMPLED = 6
@@ -141,7 +148,7 @@ class Play:
         plan, kind = self.plan, settling_of(self.plan.seed)
         levels = kind.first_level(plan.seed) + 1, kind.last_level + 1
         self.raising = RaisingInSteps(self.world, self.clients, self.purse, *levels)
-        self.world.chain.controls = controls = Controls(is_active=kind.first_level(plan.seed) >= 4)
+        self.world.chain.controls = controls = Controls(level=kind.first_level(plan.seed))
         self.world.chain.queues = Queues(controls)
         self.clients.waiting = kind(
             self.world, holds, Random(f"settling/{plan.engine}/{plan.seed}")

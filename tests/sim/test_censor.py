@@ -32,6 +32,9 @@ class CensoringPool:
         self.pool.claim([each.body.body_id for each in hidden])
         return self.pool.take(count, work)
 
+    def end_block(self, included, left_out) -> None:
+        self.pool.end_block(included, left_out)
+
 
 def censor_0(*parts: Any) -> Replica:
     core = Replica(*parts)

@@ -36,6 +36,7 @@ from tests.sim.plan import (
     SETTING_BACK,
     SETTLING_FROM,
     SHAPES,
+    STRICT_FROM,
     UPKEEP_FROM,
     WAITING_FROM,
     Engine,
@@ -108,6 +109,8 @@ LONG_RUN: list[tuple[Engine, range]] = [
     ("raft", range(SETTLING_FROM, SETTLING_FROM + 50)),
     ("pbft", range(BUSY_FROM + 50, BUSY_FROM + 100)),
     ("raft", range(BUSY_FROM + 50, BUSY_FROM + 100)),
+    ("pbft", range(STRICT_FROM + 50, STRICT_FROM + 100)),
+    ("raft", range(STRICT_FROM + 50, STRICT_FROM + 100)),
 ]
 CAMPAIGN = [(engine, first) for engine, seeds in LONG_RUN for first in seeds[::LONG_CHUNK]]
 

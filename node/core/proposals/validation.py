@@ -17,6 +17,7 @@ from tallystick.network.wire import bounds
 from tallystick.network.wire.blocks import VERSION, Header
 from tallystick.network.wire.errors import InvariantError
 from tallystick.network.wire.ids import BodyId, Link, NodeId
+from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.node.core.block_time import TimeOfDay, too_late
 from tallystick.node.core.effect_collector import Step
 from tallystick.node.core.events import CheckedBody
@@ -204,6 +205,10 @@ class ProposalValidator:
         layer = self._execute(parent, data, bodies, step)
         if layer is None:
             return ValidationResult.DISAGREE, Link(bytes(32))
+        if len(layer.bodies) < len(bodies):
+            reason = RejectReason.BLOCK_TOO_LARGE
+            step.trace("invalid-block", height=header.height, reason=reason.code)
+            return ValidationResult.REFUSE, link
         if layer.link == link:
             self.pool.claim(parked.ids)
             return ValidationResult.AGREE, link

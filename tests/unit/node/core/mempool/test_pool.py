@@ -324,3 +324,20 @@ def test_a_node_with_room_for_a_few_more_is_full_for_large_requests() -> None:
     assert replica.has_room
     replica.pool._by_entry[replica.me] += 1
     assert not replica.has_room
+
+
+def test_transactions_left_out_of_a_block_return_in_their_order() -> None:
+    pool = filled(0, 0, 0, 0)
+    taken = pool.take(3, 10_000)
+    pool.end_block(taken[:1], taken[1:])
+    assert pool.ready == 3
+    assert pool.take(10, 10_000) == taken[1:]
+
+
+def test_banks_take_turns_while_one_transaction_uses_a_whole_budget() -> None:
+    pool, served = filled(0, 0, 0, 0, 1, 1, 2), []
+    for _ in range(5):
+        taken = pool.take(10, 10_000)
+        served += banks_of(pool, taken[:1])
+        pool.end_block(taken[:1], taken[1:])
+    assert served == [0, 1, 2, 0, 1]

@@ -37,6 +37,9 @@ class Censor:
                 self.pool.claim([each.body.body_id for each in queue])
         return self.pool.take(count, work)
 
+    def end_block(self, included, left_out) -> None:
+        self.pool.end_block(included, left_out)
+
 
 def censoring(lab: Lab, leader: int, bank: int | None) -> None:
     core = lab.core(leader)

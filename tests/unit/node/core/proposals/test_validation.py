@@ -11,6 +11,7 @@ from tallystick.consensus.engine_api import ValidateBlock
 from tallystick.consensus.pbft.messages import Disagree, Proposal, Vote
 from tallystick.network.wire.blocks import link_of
 from tallystick.network.wire.ids import BodyId, Epoch, Height, Link, NodeId, View
+from tallystick.network.wire.transactions.codec import body_id
 from tallystick.network.wire.vote_signing import proposal_message
 from tallystick.node.core.effect_collector import Step
 from tallystick.node.core.events import CheckedBody
@@ -18,6 +19,7 @@ from tallystick.node.core.ledger.block_data import BLOCK_DATA, BlockData, block_
 from tallystick.node.core.mempool.pool import UNKNOWN_BANK, PendingTransaction
 from tallystick.node.core.messages import BodiesRequest, BodiesResponse, Forward
 from tallystick.node.core.proposals.validation import ASK_AFTER_MS, ASK_AGAIN_MS
+from tests.sim.strict_day import StrictDay
 from tests.unit.node.core.lab import STEADY, Lab
 
 TIMES = replace(STEADY, precision_ms=500, late_ms=5_000, block_transactions_max=3)
@@ -26,8 +28,8 @@ TIMES = replace(STEADY, precision_ms=500, late_ms=5_000, block_transactions_max=
 class Stage:
     """A fixture in which validator 1 receives arbitrary proposals from the leader, validator 0."""
 
-    def __init__(self) -> None:
-        self.lab = Lab(parameters=TIMES)
+    def __init__(self, parameters=TIMES) -> None:
+        self.lab = Lab(parameters=parameters)
         self.lab.answer(0, self.lab.issue())
         for other in (1, 2, 3):
             self.lab.cut |= {(0, other), (other, 0)}
@@ -160,6 +162,17 @@ def test_a_block_above_its_bound_is_refused_and_one_at_it_is_not(stage: Stage) -
     stage.propose(stage.block(*raws))
     assert len(stage.prepared) == 1
     assert invalid(Stage(), *raws, stage.lab.pay()) == "BLOCK_TOO_LARGE"
+
+
+def test_proposal_with_transactions_beyond_its_metered_budget_is_refused() -> None:
+    with StrictDay.network(seed=2):
+        stage = Stage(replace(TIMES, block_work_max=28))
+        raws = stage.lab.issue(), stage.lab.issue()
+        covered = stage.block(*raws)
+        assert covered.body_ids() == [body_id(raws[0])]
+        stage.hand_over(*raws)
+        stage.propose(replace(covered, ids=covered.ids + body_id(raws[1])))
+    assert (stage.verdicts, stage.prepared) == (["refuse"], [])
 
 
 def test_a_block_with_a_payment_past_its_deadline_is_refused(stage: Stage) -> None:
