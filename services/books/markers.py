@@ -8,7 +8,7 @@ payment's id and reason code, but neither its amount nor its payee.
 from enum import Enum
 from typing import Final
 
-from sqlalchemy import ColumnElement, Table, and_
+from sqlalchemy import ColumnElement, Table, and_, or_
 
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Transfer
@@ -41,11 +41,14 @@ def marker_condition(payments: Table) -> ColumnElement[bool]:
 
 
 def rejection_condition(payments: Table) -> ColumnElement[bool]:
-    """Return the SQL condition for rejection markers.
+    """Return the SQL condition for rejection markers (see `rejection_code`).
 
     A marker with another reason than SAME_ACCOUNT did not get the id, so it rejected nothing.
     """
     columns = payments.c
     has_note = columns.request.between(REJECTION_PREFIX, REJECTION_PREFIX + b"\xff" * 32)
     has_id = columns.reason == RejectReason.SAME_ACCOUNT.number
-    return and_(marker_condition(payments), has_id, has_note)
+    has_uetr = or_(
+        columns.id <= bytes(8) + b"\xff" * 24, columns.id.between(b"pacs.004", b"pacs.00:")
+    )
+    return and_(marker_condition(payments), has_id, has_note, has_uetr)

@@ -69,6 +69,7 @@ class _GatewayDetails:
     """The properties that lines and payments derive from a marker's note or from their message."""
 
     __slots__ = ()
+    id: bytes
     is_marker: bool
     reason: RejectReason | None
     request: bytes | None
@@ -79,7 +80,7 @@ class _GatewayDetails:
     def gateway_reason(self) -> str | None:
         """For a rejection marker, the ISO 20022 code with which the payment was rejected."""
         has_id = self.is_marker and self.reason is RejectReason.SAME_ACCOUNT
-        return rejection_code(self.request) if has_id else None
+        return rejection_code(self.id, self.request) if has_id else None
 
     @property
     def label(self) -> str | None:

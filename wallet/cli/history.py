@@ -219,7 +219,7 @@ def _gateway_reason(entry: "Entry") -> str | None:
     from tallystick.wallet.core.marker_transactions import rejection_code
 
     has_id = entry.is_marker and entry.reason == "SAME_ACCOUNT"
-    return rejection_code(entry.request) if has_id else None
+    return rejection_code(entry.id, entry.request) if has_id else None
 
 
 def _tell_lag(wallet: "Wallet") -> None:

@@ -10,6 +10,7 @@ from typing import Final
 
 from tallystick.network.proofs.payment_details import uetr_of
 from tallystick.network.proofs.payment_refs import is_marker
+from tallystick.network.proofs.uetr_ids import parse_uetr_id
 from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.transactions import Transaction, Transfer
 from tallystick.wallet.core.tx_builder import Terms, envelope_of
@@ -30,9 +31,11 @@ def return_id_of(id_: bytes) -> PaymentId | None:
     return PaymentId(RETURN_PREFIX + id_[16:])
 
 
-def rejection_code(note: bytes | None) -> str | None:
-    """Return the ISO 20022 reason code in a marker's note, or None if it records no rejection."""
-    if note is None or not note.startswith(REJECTION_PREFIX):
+def rejection_code(id_: bytes, note: bytes | None) -> str | None:
+    """Return the ISO 20022 reason code with which a marker rejects the payment that has its id, or
+    None if it rejects none. The id of every gateway payment is derived from a UETR.
+    """
+    if note is None or not note.startswith(REJECTION_PREFIX) or parse_uetr_id(id_) is None:
         return None
     return note.removeprefix(REJECTION_PREFIX)[:4].rstrip(b"\0").decode(errors="replace") or None
 

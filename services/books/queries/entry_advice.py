@@ -21,12 +21,15 @@ _GATEWAY_REASONS: Final[Mapping[str, str]] = MappingProxyType(
     {
         "AB03": "not settled in time",
         "AB08": "the payee's bank is unreachable",
+        "AC02": "invalid debtor account",
         "AC03": "invalid creditor account",
+        "AG09": "original payment not received",
         "AM03": "unknown currency",
         "AM09": "wrong amount",
         "DS02": "recalled",
         "DT01": "invalid date",
         "RC04": "unknown creditor bank",
+        "RC07": "missing creditor BIC",
         "TM01": "after the cut-off",
     }
 )

@@ -65,7 +65,7 @@ LINES: Final = 20
 CAUSES: Final = 6
 LINES_OF_CAUSE: Final = 3
 SCANS_MAX: Final = 50
-"""How many bounded scans may fill one list. They skip about 80,000 markers."""
+"""How many bounded scans may fill one list. They skip at least 40,000 markers."""
 
 T = TypeVar("T")
 

@@ -14,6 +14,7 @@ from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books import queries
 from tallystick.services.books.cursor import Place
+from tallystick.services.books.markers import Markers
 from tallystick.services.books.queries import PaymentQuery
 from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.visibility import Viewer
@@ -51,6 +52,8 @@ WANTED = {
     "issues of an asset": PaymentQuery(issues=True, asset="EUR"),
     "reason": PaymentQuery(reason=RejectReason.ROLLING_TOTAL),
     "id": PaymentQuery(id=b"\x07" * 32),
+    "UETR": PaymentQuery(id="3f2c8a14-7d5b-4c1e-9a60-5b8e2f7c9d01"),
+    "no markers": PaymentQuery(status=Status.REJECTED, markers=Markers.REJECTIONS),
 }
 """Every kind of page query."""
 

@@ -96,7 +96,7 @@ def test_the_sql_views_reserve_nothing_for_queued_payments(ask):
 def test_liquidity_figures_treat_a_pass_as_one_step(ask):
     (flow,) = (e for e in ask(queries.flows, AT_ALDER, at(5, 0), at(6, 0)) if e.payments)
     assert (flow.out_minor, flow.liquidity_max_minor) == (100 * MILLION, 7 * MILLION)
-    assert (flow.timed, flow.missed) == (1, 2)
+    assert (flow.timed, flow.missed) == (0, 1)  # a deadline on Friday is not intraday
     for bank, expected in ((queue_town().birch, 14), (queue_town().cedar, 13)):
         curve = ask(queries.curve, SUPERVISOR, bank.account, "USD", at(5, 9), at(5, 11))
         assert [each.balance_minor // MILLION for each in curve] == [10, expected, expected]

@@ -5,10 +5,11 @@ since.
 from collections.abc import Iterator
 
 import pytest
+from msgspec import structs
 
 from tallystick.network.proofs.governance_records import latest, replaced
 from tallystick.network.wire.transactions import NewLimit
-from tests.books.ledgers import ALDER, BIRCH, CAP_MINOR, Holder, Town
+from tests.books.ledgers import ALDER, BIRCH, CAP_MINOR, Holder, Town, town_genesis
 from tests.books.visitor import PagesStage, Visitor
 
 DAY_MS = 86_400_000
@@ -111,3 +112,17 @@ def test_a_treasurer_sees_the_assets_that_only_his_customers_hold(
 ) -> None:
     page = supervisor.open(f"/accounts/{lived[0].root(ALDER).account.hex()}")
     assert "USD 0.00 0.00 0.00 0.00 0.00 80,000.00" in page.text
+
+
+def test_supervisor_page_of_a_past_day_renders_when_every_validator_signed(tmp_path) -> None:
+    town = Town(structs.replace(town_genesis(), members=town_genesis().members[:1]))
+    town.seal()
+    with PagesStage(tmp_path, town) as stage:
+        town.now_ms += DAY_MS
+        town.seal()
+        stage.take()
+        stage.clock.ms = town.now_ms
+        page = Visitor(stage).signed_in(stage.token("read:all")).open("/?day=2026-01-05")
+    assert page.status == 200
+    assert "node-0 Central Bank block 1" in page.text
+    assert "without a recent signature" not in page.text
