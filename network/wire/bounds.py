@@ -179,7 +179,10 @@ CATCH_UP_BLOCKS_MAX = 64
 """The maximum blocks in one catch-up response. `CATCH_UP_BYTES` also applies."""
 
 CATCH_UP_BYTES = 4 * 1024 * 1024
-"""The target size of a catch-up response. It ends after the block that exceeds this size."""
+"""The target size of a catch-up response's blocks, with their outcomes and findings.
+
+The response ends after the block that exceeds this size.
+"""
 
 STATE_CHUNK_BYTES = 64 * 1024
 """The target size of a snapshot chunk, which takes about 3 ms to serve.

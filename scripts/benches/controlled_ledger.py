@@ -166,6 +166,8 @@ class BenchLedger:
         if (fault := ledger.block_fault(ledger.link, now_ms, bodies)) is not None:
             raise SystemExit(f"the benchmark built an invalid block: {fault.code}")
         layer = ledger.execute(ledger.link, now_ms, NodeId(0), bodies)
+        if len(layer.bodies) < len(bodies):
+            raise SystemExit("the benchmark built a block that exceeds its budget")
         place = Epoch(0), View(0), Height(layer.header.height), layer.link, ledger.link
         ledger.apply(layer.link, Certificate(int(Phase.COMMIT), *place, ()))
         self.store.write([ledger.rows.drain()])

@@ -56,6 +56,8 @@ CASES = {
     "16 balance caps per customer": Case(4, "level 3", BALANCE_CAPS, largest_customers),
     "level 5": Case(5, "level 4, no row"),
     OPEN: Case(5, "level 5"),
+    "level 6": Case(6, "level 5"),
+    "level 7": Case(7, "level 6"),
 }
 """The second case shows the noise."""
 

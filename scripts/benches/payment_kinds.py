@@ -1,9 +1,9 @@
 """Measure a validator's CPU time per payment, by transaction kind and protocol level.
 
-The cases are Transfers at levels 2 and 3, and Payments that settle immediately. The same 2,000
-payments are admitted and executed for each case in turn, in one process, so that other activity on
-the machine affects all cases equally. Consensus, disks and clients are measured by
-`benches.settlement`.
+The cases are Transfers, and Payments that settle immediately, between the customers of two banks.
+The same 2,000 payments are admitted and executed for each case in turn, in one process, so that
+other activity on the machine affects all cases equally. Consensus, disks and clients are measured
+by `benches.settlement`.
 """
 
 import argparse
@@ -36,12 +36,16 @@ CASES: dict[str, tuple[int, type[Transaction]]] = {
     "Transfer, level 2": (2, Transfer),
     "Transfer, level 3": (3, Transfer),
     "Payment, level 3": (3, Payment),
+    "Transfer, level 6": (6, Transfer),
+    "Transfer, level 7": (7, Transfer),
 }
+BASELINES = {"Transfer, level 7": "Transfer, level 6"}
+"""The case that a case is compared with, if that is not the first."""
 
 
 @dataclass
 class InMemoryState:
-    """An in-memory ledger state for the contracts, with funded customers of one bank."""
+    """An in-memory ledger state for the contracts, with funded customers of two banks."""
 
     level: int
     accounts: dict[bytes, Account] = field(default_factory=dict)
@@ -52,11 +56,11 @@ class InMemoryState:
         first = first_state(self.network.genesis)
         members = MEMBERSHIP.decode(present(first.records[MEMBERS_KEY], "members"))
         self.records = {**first.records, **records_of(LEVELS[self.level], members)}
-        bank, money = ParticipantId(2), (("USD", 10**9),)
-        self.names = [account_id(self.network.chain, bank, 1 + at) for at in range(PAYERS)]
+        banks, money = [ParticipantId(2 + at % 2) for at in range(PAYERS)], (("USD", 10**9),)
+        self.names = [account_id(self.network.chain, banks[at], 1 + at) for at in range(PAYERS)]
         for at, name in enumerate(self.names):
             key = spend_key(1 + at).public_key.format()
-            self.accounts[name] = Account(2, 1 + at, 0, 1, (key,), money, seed=bytes(16))
+            self.accounts[name] = Account(banks[at], 1 + at, 0, 1, (key,), money, seed=bytes(16))
 
     def account(self, account: bytes, /) -> Account | None:
         return self.accounts.get(account)
@@ -144,15 +148,16 @@ def main(words: list[str]) -> int:
                 admitted[name].append(measured(lambda m=mine, i=ids: checker.check_all(m, i)))  # type: ignore[misc]
         gc.collect()
     first = next(iter(CASES))
-    print(f"CPU time per payment in µs, over {PAYMENTS} payments (in brackets: paired ratio to " f"{first})")  # fmt: skip
+    print(f"CPU time per payment in µs, over {PAYMENTS} payments (in brackets: paired ratio)")
     for name in CASES:
-        cells = [_cell(times, name, first) for times in (admitted, executed)]
-        print(f"{name:18} admitted {cells[0]}   executed {cells[1]}")
+        baseline = BASELINES.get(name, first)
+        cells = [_cell(times, name, baseline) for times in (admitted, executed)]
+        print(f"{name:18} admitted {cells[0]}   executed {cells[1]}   baseline: {baseline}")
     return 0
 
 
 def _cell(times: dict[str, list[float]], name: str, first: str) -> str:
-    """Format a case's median time, and the median of its paired ratios to the first case."""
+    """Format a case's median time, and the median of its paired ratios to the case `first`."""
     ratio = statistics.median(
         mine / other for mine, other in zip(times[name], times[first], strict=True)
     )

@@ -168,6 +168,8 @@ class BlockWriter:
         if len(bodies) < len(raws) or ledger.block_fault(parent, time_ms, bodies) is not None:
             raise ScriptError(f"backdated block {ledger.height + 1} is invalid")
         layer = ledger.execute(parent, time_ms, ledger.members.ids[0], bodies)
+        if len(layer.bodies) < len(bodies):
+            raise ScriptError(f"backdated block {ledger.height + 1} exceeds its budget")
         position = ledger.members.epoch, View(0), Height(layer.header.height)
         said = vote_message(ledger.chain, ledger.genesis.lane, *position, Phase.COMMIT, layer.link, parent)  # fmt: skip
         votes = tuple(CertVote(id_, voter.sign(said)) for id_, voter in self._voters.items())

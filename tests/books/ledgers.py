@@ -161,6 +161,7 @@ class Town:
         if fault is not None:
             raise AssertionError(f"no member would vote for this block: {fault}")
         layer = ledger.execute(parent, self.now_ms, members.ids[0], bodies)
+        assert len(layer.bodies) == len(bodies), "the block exceeds its metered budget"
         ledger.apply(layer.link, self._certificate(layer.link, parent, layer.header.height))
         ledger.store.write([ledger.rows.drain()])  # type: ignore[attr-defined]
         record = present(layer.record, "a final block without its record")

@@ -306,6 +306,9 @@ class Overfilled:
     def take(self, transactions_max: int, work_max: int) -> list[CheckedBody]:
         return self.pool.take(4 * transactions_max, 4 * work_max)
 
+    def end_block(self, included, left_out) -> None:
+        self.pool.end_block(included, left_out)
+
 
 def overfill(core: Replica) -> None:
     """Make a validator build oversized blocks. Its own core executes them, so they are valid except

@@ -14,6 +14,7 @@ from tallystick.network.wire.frames import Channel, payload_bytes_max
 from tallystick.network.wire.ids import Height, Link, NodeId
 from tallystick.node.core.effect_collector import Step
 from tallystick.node.core.ledger.block_data import BLOCK_DATA
+from tallystick.node.core.ledger.block_record import BlockRecord2
 from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.mempool.peer_quota import PeerRateLimiter
 from tallystick.node.core.messages import (
@@ -95,7 +96,7 @@ def serve(ledger: Ledger, height: int) -> Blocks | BelowSnapshot:
         return BelowSnapshot(height, ledger.blocks.whole_from)
     blocks: list[FinalBlock] = []
     certificate: Certificate | None = None
-    complete = size = 0
+    complete = size = stored_size = 0
     at = max(1, height)
     while at <= ledger.height and len(blocks) < 2 * bounds.CATCH_UP_BLOCKS_MAX:
         record = ledger.block(at)
@@ -106,10 +107,14 @@ def serve(ledger: Ledger, height: int) -> Blocks | BelowSnapshot:
         if size > catch_up.RUN_BYTES_MAX:
             break
         blocks.append(block)
+        # The peer stores the range under one certificate, and must serve it whole to the books.
+        findings = record.findings if isinstance(record, BlockRecord2) else ()
+        stored_size += size_of(block) + sum(map(len, (*record.outcomes, *findings)))
         if record.certificate.height == at:
             complete, certificate = len(blocks), record.certificate
             closes = record.result.next_epoch != NO_CHANGE
-            if closes or len(blocks) >= bounds.CATCH_UP_BLOCKS_MAX or size >= bounds.CATCH_UP_BYTES:
+            is_large = stored_size >= bounds.CATCH_UP_BYTES
+            if closes or len(blocks) >= bounds.CATCH_UP_BLOCKS_MAX or is_large:
                 break
         at += 1
     return Blocks(height, Height(ledger.height), tuple(blocks[:complete]), certificate)
