@@ -31,6 +31,7 @@ from tallystick.wallet.history.cursors import numbered_cursor
 from tallystick.wallet.history.entries import (
     OPEN,
     STATUSES,
+    UNKNOWN,
     ChangeAnswer,
     ChangesAnswer,
     Entry,
@@ -243,14 +244,19 @@ class BooksQueries:
                 return line  # An entry from a newer release may have no receipt.
             if isinstance(error, NotFound):
                 raise
-            document = await self._receipt_from_nodes(line)
+            try:
+                document = await self._receipt_from_nodes(line)
+            except Archived:
+                if line.status not in OPEN and not entry_of(line).received:
+                    return replace(line, status=UNKNOWN)  # no server can prove it to this token
+                document = None
             if document is None and line.status not in OPEN:
                 raise
             return replace(line, receipt=document)
 
     async def _receipt_from_nodes(self, line: LineAnswer) -> dict[str, Any] | None:
         """Fetch a history line's receipt from the nodes. Return None if no node has one for that
-        position.
+        position. Raise `Archived` if they have pruned its block.
         """
         is_received = entry_of(line).received
         payer = line.other.account if is_received and line.other is not None else line.account
@@ -267,10 +273,14 @@ class BooksQueries:
                 )
             return document
 
-        if self._nodes is not None:
-            with suppress(WalletError):
-                return await self._nodes.first(f"/v1/receipts/{payer}/{line.id}", read)
-        return None
+        if self._nodes is None:
+            return None
+        try:
+            return await self._nodes.first(f"/v1/receipts/{payer}/{line.id}", read)
+        except Archived:
+            raise
+        except WalletError:
+            return None
 
     async def changes(self, filters: Filters, limit: int) -> list[ChangeAnswer]:
         """Return up to `limit` governance changes, newest first."""

@@ -11,7 +11,7 @@ from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.outcomes import Interim, Settled
 from tallystick.wallet.errors import Archived, Denied, NotFound
 from tallystick.wallet.submission.outcome_lookup import OutcomePoller
-from tests.books.ledgers import Holder
+from tests.books.ledgers import Holder, everyday
 from tests.books.settlement import settlement_town
 from tests.books.stage import BooksStage
 from tests.unit.wallet.test_history import network_of
@@ -85,3 +85,12 @@ async def test_payer_resolves_pruned_and_unused_ids(stage, monkeypatch):
             await wallet.resolve(alice.account, b"u" * 32)
         with pytest.raises(Archived):
             await wallet.resolve(alice.account, id_at("split"), digest=b"d" * 32)
+
+
+async def test_history_lists_withheld_receipt_of_pruned_payment_as_unknown(tmp_path):
+    day = everyday()
+    with BooksStage(tmp_path, day.town) as stage:
+        async with pruned_wallet(stage, day.alice, Archived("pruned")) as wallet:
+            wallet.books._nodes.first = wallet.reader.first
+            (entry,) = await wallet.history(limit=1, status="rejected", receipts=True)
+    assert (entry.status, entry.receipt, entry.moved) == ("unknown", None, 0)

@@ -151,6 +151,18 @@ def test_a_shop_is_told_of_its_payment(stage, day, shop):
     assert stage.get("/v1/webhooks", token).document == {"webhooks": []}
 
 
+def test_webhook_stores_its_kinds_of_events(stage, day, shop):
+    token, request = stage.bank(day.bob), {"url": f"https://127.0.0.1:{shop.port}/paid"}
+    for extra in ({}, {"events": ["payment", "deal"]}):
+        assert call(stage, "POST", "/v1/webhooks", token, request | extra).status == 200
+    for events in ([], ["holds"]):
+        assert (
+            call(stage, "POST", "/v1/webhooks", token, request | {"events": events}).status == 400
+        )
+    listed = stage.get("/v1/webhooks", token).document["webhooks"]
+    assert [webhook["events"] for webhook in listed] == [["payment"], ["deal", "payment"]]
+
+
 def test_undelivered_events_are_listed_page_by_page(stage, day, shop):
     token = stage.bank(day.bob)
     url = f"https://127.0.0.1:{shop.port}/paid"
