@@ -19,7 +19,7 @@ from tallystick.contracts.aml.rules.per_payment import R01
 from tallystick.contracts.aml.rules.rolling_total import R04
 from tallystick.contracts.attestations import is_endorsed
 from tallystick.contracts.key_history import confirm_authority_keys
-from tallystick.contracts.limit_author import before_role_changes
+from tallystick.contracts.limit_author import before_role_changes, controls_both_approvals
 from tallystick.contracts.outcomes import Decision, rejected
 from tallystick.contracts.roles import (
     holder_of,
@@ -119,7 +119,10 @@ def authority_fault(working: WorkingSet, wish: Change | ChangePolicy) -> RejectR
         needed.add(holder_of(working, GOVERNOR))
     if needed == {wish.account}:
         author = limit_author_of(working, None) if limits or wish.tiers else None
-        endorsed = author is None or is_endorsed(working, wish, author)
+        endorsed = author is None or (
+            is_endorsed(working, wish, author)
+            and not controls_both_approvals(working, wish.account)
+        )
         return None if endorsed else RejectReason.ENDORSEMENT_MISSING
     takes_over = (
         [(role.role, role.holder) for role in wish.roles] == [(GOVERNOR, wish.account)]

@@ -1,14 +1,23 @@
 """Keeps a root account or the governor from switching off four eyes and then acting alone.
 
 Both can reassign the role `limit-author`, and a root account can replace its holder's keys. The
-ledger cannot refuse either, or a lost key would fix the limits permanently. It starts a notice
-period instead, during which the account that made the change gains nothing from it.
+ledger cannot refuse both, or a lost key would fix the limits permanently. It starts a notice
+period instead, during which the account that made the change gains nothing from it. From level 7,
+no bank other than the governor replaces the keys of the network's author (see `accounts`).
 
 The ledger compares accounts and keys. It cannot tell whether two keys belong to two people.
 """
 
+from msgspec.structs import replace
+
 from tallystick.contracts.attestations import is_endorsed
-from tallystick.contracts.roles import bank_holder_of, holder_of, key_of_role, limit_author_of
+from tallystick.contracts.roles import (
+    bank_holder_of,
+    holder_of,
+    is_governor,
+    key_of_role,
+    limit_author_of,
+)
 from tallystick.contracts.state import WorkingSet, decode_record
 from tallystick.network.proofs.governance_records import (
     AUTHOR_NOTICE_MS,
@@ -52,19 +61,36 @@ def after_key_replacement(working: WorkingSet, wish: ReplaceKeys, bank: int) -> 
             continue
         notice = decode_record(ROLE, working.record(key_of_role(owner, OUTGOING_AUTHOR)))
         if notice is not None and wish.holder != holder and working.level.independent_approvals:
-            _give_notice(working, wish, owner, NO_ACCOUNT, notice.after_ms)
+            locked = replace(notice, holder=NO_ACCOUNT)
+            working.written[key_of_role(owner, OUTGOING_AUTHOR)] = ROLE.encode(locked)
         else:
             _give_notice(working, wish, owner, NO_ACCOUNT if wish.holder == author else author)
 
 
+def controls_both_approvals(working: WorkingSet, sender_id: bytes) -> bool:
+    """Return whether the sender's bank has taken over the network's limit author.
+
+    Before level 7, a bank could replace the keys of an author that it hosts and wait out the notice
+    period. From level 7, that author does not count for the same bank's accounts until the governor
+    assigns the role again.
+    """
+    if not working.level.independent_approvals:
+        return False
+    role, notice = (
+        decode_record(ROLE, working.record(key_of_role(None, name)))
+        for name in (LIMIT_AUTHOR, OUTGOING_AUTHOR)
+    )
+    if role is None or notice is None or working.time_ms < notice.after_ms:
+        return False
+    if notice.account == role.account or is_governor(working, notice.account):
+        return False
+    accounts = (working.accounts[name] for name in (notice.account, role.holder, sender_id))
+    return len({None if account is None else account.participant for account in accounts}) == 1
+
+
 def _give_notice(
-    working: WorkingSet,
-    wish: Change | ChangePolicy | ReplaceKeys,
-    bank: int | None,
-    author: bytes,
-    until_ms: int | None = None,
+    working: WorkingSet, wish: Change | ChangePolicy | ReplaceKeys, bank: int | None, author: bytes
 ) -> None:
-    """Require `author` until `until_ms`, which defaults to the end of a full notice period."""
-    until_ms = until_ms or working.time_ms + AUTHOR_NOTICE_MS
+    until_ms = working.time_ms + AUTHOR_NOTICE_MS
     record = RoleRecord(1, AccountId(author), until_ms, working.height, wish.account, wish.id)
     working.written[key_of_role(bank, OUTGOING_AUTHOR)] = ROLE.encode(record)

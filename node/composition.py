@@ -157,7 +157,12 @@ def compose_node(config: NodeConfig, clock: Clock | None = None) -> Composed:
         driver.leadership.readiness = ReadinessSigner(signer, replica.ledger, config.data)
         rules = ScoredPayments(lambda: driver.reader, world.network.digest)
         scored = scored_submitter(
-            config.score_service, driver, rules, clock, world.telemetry.registry
+            config.score_service,
+            driver,
+            rules,
+            clock,
+            world.telemetry.registry,
+            config.screening_service,
         )
         parts = ApiParts(
             network=world.network,

@@ -186,6 +186,10 @@ class NodeConfig:
     """`http://HOST:PORT` of the bank's fraud service, which scores, screens and monitors
     payments before they are ordered, if a rule or limit row needs that. Empty disables it.
     """
+    screening_service: str = ""
+    """`http://HOST:PORT` of the network's screening service. From protocol level 7, only its result
+    satisfies the network's screening rules. Leave it empty if `score_service` is that service.
+    """
     metrics_open_on_loopback: bool = False
     """If True, /metrics needs no token on loopback, for a scraper on the same machine."""
 
@@ -250,8 +254,9 @@ class NodeConfig:
                     "localhost"
                 )
 
-        if self.score_service and not _SERVICE.fullmatch(self.score_service):
-            yield f"score_service is {self.score_service!r}; expected http://HOST:PORT"
+        for name, url in (("score", self.score_service), ("screening", self.screening_service)):
+            if url and not _SERVICE.fullmatch(url):
+                yield f"{name}_service is {url!r}; expected http://HOST:PORT"
 
     def _wrong_role(self) -> Iterator[str]:
         if (self.role == "observer") != (self.id >= OBSERVER_ID_MIN):

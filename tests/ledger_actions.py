@@ -183,7 +183,8 @@ class Actions(ABC):
         return self.sign(ChangePolicy, sender, **(fields | own))
 
     def assign(self, governor: bytes, role: str, holder: Any) -> Change:
-        new = NewRole(role, holder, 0, replaced(self.read(ROLE, role_key(role))))
+        after_ms = 86_400_000 if role == "successor" else 0
+        new = NewRole(role, holder, after_ms, replaced(self.read(ROLE, role_key(role))))
         return self.sign(Change, governor, **(NO_CHANGE | {"roles": (new,)}))
 
     def assign_in_bank(self, root: bytes, role: str, holder: Any) -> ChangePolicy:

@@ -218,6 +218,9 @@ class BlockingWallet:
     has_public_seed = _blocking(Wallet.has_public_seed)
     plan_seizure = _blocking(Wallet.plan_seizure)
     seize = _blocking(Wallet.seize)
+    needs_cosigner = _blocking(Wallet.needs_cosigner)
+    reserved_payments = _blocking(Wallet.reserved_payments)
+    recall = _blocking(Wallet.recall)
     endorse = _blocking(Wallet.endorse)
     assign_bank_role = _blocking(Wallet.assign_bank_role)
 

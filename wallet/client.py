@@ -29,6 +29,7 @@ from tallystick.wallet._api.deals import DealsMixin
 from tallystick.wallet._api.holds import HoldsMixin
 from tallystick.wallet._api.payment_requests import PaymentRequestsMixin
 from tallystick.wallet._api.queues import QueuesMixin
+from tallystick.wallet._api.reserved_funds import ReservedFundsMixin
 from tallystick.wallet.argument_checks import (
     account_from,
     id_from,
@@ -70,7 +71,9 @@ from tallystick.wallet.verification.response_checks import Checker
 T = TypeVar("T")
 
 
-class Wallet(PaymentRequestsMixin, DealsMixin, QueuesMixin, ControlsMixin, HoldsMixin):
+class Wallet(
+    PaymentRequestsMixin, DealsMixin, QueuesMixin, ControlsMixin, HoldsMixin, ReservedFundsMixin
+):
     """Asynchronous client that sends payments from one account and reads the ledger.
 
     Create it with `Wallet.connect`, and use it in a single event loop. Close it with `close` or

@@ -5,7 +5,7 @@ import { toHex } from "./bytes.js";
 import { dateText } from "./calendar.js";
 import { isAuthorization, isDeal, isZero, paidLegsOf } from "./legs.js";
 import { reasonOf } from "./reasons.js";
-import { amountOf, sawIn } from "./values.js";
+import { amountOf, labelFindings, sawIn } from "./values.js";
 
 const RULINGS = { 1: "released", 2: "denied", 3: "cancelled" };
 const ACTIONS = { 1: "release", 2: "deny", 3: "cancel", 4: "capture", 5: "void" };
@@ -30,7 +30,8 @@ export function transactionFacts(proof, { assets }) {
   // A finding does not name its asset.
   const [asset, ...others] = new Set(legs.filter((leg) => leg.own).map((leg) => leg.asset));
   const observed = (minor) => (others.length === 0 ? amount(minor, asset) : `${minor} minor units`);
-  const found = (findings?.findings ?? outcome?.findings ?? []).map((each) => sawIn(each, observed));
+  const shown = findings?.findings ?? outcome?.findings ?? [];
+  const found = labelFindings(shown).map((label, index) => sawIn(shown[index], observed, label));
   const paid = kind === "INSTRUCTION" ? instruction(transaction, legs, amount) : payment(transaction, legs[0], amount);
   return [...why, ...paid, ...rows, ...found];
 }

@@ -106,16 +106,31 @@ export function amountOf(minor, asset, assets) {
 }
 
 /**
+ * Returns a distinct label for each of a receipt's findings, such as `R151/24h`. Limit rows can
+ * share a number, so the label adds the period, and a count if that is not enough.
+ */
+export function labelFindings(findings) {
+  const seen = new Map();
+  return findings.map(({ rule, window_s: window = 0n }) => {
+    const hours = window / 3600n;
+    const period = hours <= 24n ? `/${hours}h` : `/${hours / 24n}d`;
+    const label = window > 0n && Number(rule.slice(1)) >= 100 ? `${rule}${period}` : rule;
+    seen.set(label, (seen.get(label) ?? 0) + 1);
+    return seen.get(label) === 1 ? label : `${label}#${seen.get(label)}`;
+  });
+}
+
+/**
  * Returns a label and a description for an AML finding. `amount` formats minor units of the
  * payment's asset.
  */
-export function sawIn(finding, amount) {
-  const { rule, version, outcome, unit = "MINOR", window_s: window = 0n } = finding;
+export function sawIn(finding, amount, label = finding.rule) {
+  const { version, outcome, unit = "MINOR", window_s: window = 0n } = finding;
   const write = { MINOR: amount, COUNT: String, BASIS_POINTS: (part) => `${part} bp`, SECONDS: (time) => `${time} s` }[unit] ?? String;
   const saw = write(finding.observed ?? finding.observed_minor);
   const threshold = write(finding.threshold ?? finding.threshold_minor);
   const over = window === 0n ? "" : window === EVER_S ? " since the account was opened" : ` in ${window} s`;
-  return [`rule ${rule}`, `version ${version}, ${outcome}: saw ${saw}${over} of ${threshold}`];
+  return [`rule ${label}`, `version ${version}, ${outcome}: saw ${saw}${over} of ${threshold}`];
 }
 
 /** Formats a record's key for display, such as `account/` and hex, `asset/USD` or `rules`. */

@@ -12,6 +12,7 @@ The rules are in `tallystick.contracts.aml`. Access control is in `tallystick.no
 `tallystick.services.books.visibility`.
 """
 
+from collections import Counter
 from collections.abc import Sequence
 from enum import IntEnum
 from typing import Annotated, Final
@@ -27,6 +28,9 @@ FINDINGS_MAX: Final = 64
 
 RULE_MAX: Final = 999
 """The highest AML rule number. Genesis documents can use only the first 30."""
+
+FIRST_CONTROL_RULE: Final = 100
+"""Rule numbers from here on are those of limit rows and restrictions."""
 
 BLIND_BYTES: Final = 16
 
@@ -105,3 +109,20 @@ def commitments_to(shown: Sequence[bytes]) -> list[bytes]:
     Each input is an encoded `ShownFindings`, which includes the salt.
     """
     return leaf_hashes(shown)
+
+
+def label_findings(findings: Sequence[Finding2]) -> list[str]:
+    """Return a label for each of a receipt's findings, such as `R151/24h`. No two are equal.
+
+    A limit row's number says who set it and what it measures, so rows can share one. The label adds
+    the period and, for findings that still coincide, a count in the receipt's order (`R101#2`).
+    """
+    labels, seen = [], Counter[str]()
+    for finding in findings:
+        label = f"R{finding.rule:02}"
+        if finding.rule >= FIRST_CONTROL_RULE and finding.window_s:
+            hours = finding.window_s // 3_600
+            label += f"/{hours}h" if finding.window_s <= DAY_S else f"/{hours // 24}d"
+        seen[label] += 1
+        labels.append(label if seen[label] == 1 else f"{label}#{seen[label]}")
+    return labels

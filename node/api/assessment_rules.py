@@ -11,8 +11,10 @@ from typing import Final, TypeAlias
 
 from tallystick.contracts.aml.active_limits import active_rules
 from tallystick.contracts.aml.measures import Source
+from tallystick.contracts.aml.measures.assessments import SCREENING
 from tallystick.contracts.aml.rule_outcome import HOLD
-from tallystick.contracts.aml.rule_sets import policy_of
+from tallystick.contracts.aml.rule_sets import Rule, policy_of
+from tallystick.contracts.protocol_levels import LEVEL_KEY, level_in
 from tallystick.network.proofs.control_records import (
     CONTROLS_FROM_KEY,
     CONTROLS_RECORD,
@@ -32,7 +34,6 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import ParticipantId
 from tallystick.network.wire.transactions import NO_ACCOUNT, Instruction, Payment, Subject, Transfer
 from tallystick.network.wire.transactions.codec import NUMBER_OF, TRANSACTION, begins_with
-from tallystick.network.wire.transactions.controls import LimitRow
 from tallystick.node.api.ports import AccountView, Ledger
 
 _Outgoing: TypeAlias = Transfer | Payment | Instruction
@@ -65,7 +66,7 @@ class ScoredPayments:
             payer = reader.account(payment.account)
             if payer is None or bank not in (None, payer.participant):
                 continue
-            waits_ms = [each.wait_ms for each in _attested_rows(reader, payment, payer)]
+            waits_ms = [rule.row.wait_ms for rule in _attested_rules(reader, payment, payer)]
             if isinstance(payment, Payment) and (rule := scored.get((payment.asset, payer.tier))):
                 waits_ms.append(rule.within_ms)
             if any(waits_ms) and _has_payer_keys(payment, payer) and self._is_open(payment, reader):
@@ -80,10 +81,25 @@ class ScoredPayments:
             if (payer := reader.account(payment.account)) is None:
                 continue
             rule = scored.get((payment.asset, payer.tier)) if isinstance(payment, Payment) else None
-            rows = _attested_rows(reader, payment, payer)
+            rows = (attested.row for attested in _attested_rules(reader, payment, payer))
             if (rule and rule.none_waits) or any(each.if_missing >= HOLD for each in rows):
                 found.add(raw)
         return tuple(at for at, raw in enumerate(payments) if raw in found)
+
+    def screener(self) -> bytes | None:
+        """Return the network's screening service if a bank's result cannot stand in for its own."""
+        is_binding = level_in(self._reader().record(LEVEL_KEY)).binding_orders
+        return self._holder(_SCREENER) if is_binding else None
+
+    def network_screened(self, payments: Sequence[bytes]) -> list[bytes]:
+        """Return the payments to which one of the network's screening rules applies."""
+        reader, screened = self._reader(), list[bytes]()
+        for raw, payment in _payments_in(payments, _ASSESSED):
+            payer = reader.account(payment.account)
+            rules = () if payer is None else _attested_rules(reader, payment, payer)
+            if any(rule.measure is SCREENING and rule.source is Source.NETWORK for rule in rules):
+                screened.append(raw)
+        return screened
 
     def assesses(self) -> bool:
         """Return whether the ledger accepts assessments, which it does from protocol level 4."""
@@ -140,7 +156,7 @@ def _payments_in(bodies: Sequence[bytes], kinds: Sequence[int]) -> list[tuple[by
     return found
 
 
-def _attested_rows(reader: Ledger, payment: _Outgoing, payer: AccountView) -> Iterator[LimitRow]:
+def _attested_rules(reader: Ledger, payment: _Outgoing, payer: AccountView) -> Iterator[Rule]:
     """Yield each attested row that applies to an asset that the sender pays."""
     if not reader.may_need_assessments:
         return
@@ -149,7 +165,7 @@ def _attested_rows(reader: Ledger, payment: _Outgoing, payer: AccountView) -> It
     for asset in payment.totals() if isinstance(payment, Instruction) else (payment.asset,):
         records = (reader.record(policy_key(bank, asset)) for bank in (None, payer.participant))
         rules = policy_of(*records).tiers[payer.tier].extended(Source.ACCOUNT, own.get(asset)).rules
-        yield from (each.row for each in rules if each.measure.attested)
+        yield from (rule for rule in rules if rule.measure.attested)
 
 
 def _has_payer_keys(payment: _Outgoing, payer: AccountView) -> bool:

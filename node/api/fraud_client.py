@@ -4,13 +4,16 @@ submits payments to consensus.
 The service returns signed attestations, which are ordered before the payments. If the service is
 down, slow or returns invalid data, a payment proceeds without one, and rule R28 or its limit rows
 decide the outcome. `assessment_rules` selects the payments, and `services.fraud` assesses them.
+
+From protocol level 7, the network's screening rules need the result of the network's own service.
+The node queries that service at the same time, with the same protocol.
 """
 
 import asyncio
 import time
 from collections.abc import Callable, Sequence
 from http import HTTPStatus
-from typing import Final, Protocol, TypeAlias
+from typing import Final, NamedTuple, Protocol, TypeAlias
 
 import aiohttp
 import msgspec
@@ -43,12 +46,25 @@ deadline.
 ANSWER_BYTES_MAX: Final = 2**20
 _WORDS_MAX: Final = 200
 _TIMED_OUT: Final = "the request timed out"
+_NOT_SCREENED: Final = (
+    "the network's rules need a result from the holder of the `screening` role: set "
+    "screening_service to that service's URL"
+)
 _SECONDS: Final = (0.001, 0.002, 0.003, 0.005, 0.0075, 0.01, 0.015, 0.02, 0.03, 0.04, 0.05)
 
 _Refusals: TypeAlias = dict[bytes, Answer]
 """The results of the payments that must not be submitted, by encoded payment."""
 
 log = structlog.get_logger("scores")
+
+
+class _Attested(NamedTuple):
+    """What came of querying one service about a batch of payments."""
+
+    attesters: list[bytes]
+    """The signing account of each attestation that became final."""
+    fault: str
+    refused: _Refusals
 
 
 class Rules(Protocol):
@@ -69,6 +85,12 @@ class Rules(Protocol):
         none.
         """
 
+    def screener(self) -> bytes | None:
+        """Return the network's screening service if a bank's result cannot stand in for its own."""
+
+    def network_screened(self, payments: Sequence[bytes]) -> list[bytes]:
+        """Return the payments to which one of the network's screening rules applies."""
+
     def assesses(self) -> bool:
         """Return whether the ledger accepts assessments, and not only scores."""
 
@@ -88,12 +110,15 @@ class ScoredSubmitter:
         rules: Rules,
         now_ms: Callable[[], int],
         registry: CollectorRegistry,
+        screening_service: str = "",
     ) -> None:
         """Create the submitter. `service` is the fraud service's URL, such as
-        http://127.0.0.1:7692.
+        http://127.0.0.1:7692, and `screening_service` is that of the network's screening service.
+        Either can be empty.
         """
         self._node = node
-        self._url = service.rstrip("/") + PATH
+        self._url = service and service.rstrip("/") + PATH
+        self._screening_url = screening_service and screening_service.rstrip("/") + PATH
         self._rules = rules
         self._now_ms = now_ms
         asked = Counter(
@@ -177,22 +202,43 @@ class ScoredSubmitter:
         """
         if wait_ms in self._gathering and self._gathering[wait_ms][0] is payments:
             del self._gathering[wait_ms]
-        try:
-            said, missed = await self._collect(list(payments), wait_ms)
-            answers, fault = await self._ordered(said)
-            scored = sum(each.state == "final" for each in answers)
-            refused = _too_early(list(payments), said, answers)
-            fault = fault or missed
-        except Exception as error:  # noqa: BLE001  # whatever it is, it must not reach the payment
-            scored, fault, refused = 0, str(error) or _TIMED_OUT, {}
-        self._scored.inc(scored)
-        self._missing.inc(len(payments) - scored)
+        screener = self._rules.screener() if self._rules.assesses() else None
+        screened = [] if screener is None else self._rules.network_screened(list(payments))
+        own, network = await asyncio.gather(
+            self._attest(self._url, list(payments), wait_ms),
+            self._attest(self._screening_url, screened, wait_ms),
+        )
+        missing = len(payments) - len(own.attesters) if self._url else 0
+        unscreened = len(screened) - [*own.attesters, *network.attesters].count(screener)
+        service, fault = self._url, own.fault
+        if unscreened > 0 and not fault:
+            service, fault = self._screening_url, network.fault or _NOT_SCREENED
+        missing = max(missing, unscreened)
+        self._scored.inc((len(payments) if self._url else len(screened)) - missing)
+        self._missing.inc(missing)
         if fault and fault != self._fault:
-            log.warning("no scores", service=self._url, why=fault)
+            log.warning("no scores", service=service, why=fault)
         self._fault = fault
-        return refused
+        return own.refused | network.refused
 
-    async def _collect(self, payments: list[bytes], wait_ms: int) -> tuple[list[bytes], str]:
+    async def _attest(self, url: str, payments: list[bytes], wait_ms: int) -> _Attested:
+        """Fetch one service's attestations and order them. Do nothing if `url` is empty."""
+        if not (url and payments):
+            return _Attested([], "", {})
+        try:
+            said, missed = await self._collect(url, payments, wait_ms)
+            answers, fault = await self._ordered(said)
+            final = (
+                raw for raw, answer in zip(said, answers, strict=False) if answer.state == "final"
+            )
+            attesters: list[bytes] = [TRANSACTION.decode(raw).account for raw in final]
+            return _Attested(attesters, fault or missed, _too_early(payments, said, answers))
+        except Exception as error:  # noqa: BLE001  # whatever it is, it must not reach the payment
+            return _Attested([], str(error) or _TIMED_OUT, {})
+
+    async def _collect(
+        self, url: str, payments: list[bytes], wait_ms: int
+    ) -> tuple[list[bytes], str]:
         """Return the service's attestations, and the reason if a request failed.
 
         A missing assessment can reject a payment, so a large submission is assessed in consecutive
@@ -202,18 +248,20 @@ class ScoredSubmitter:
         size = BATCH_MAX if assess else len(payments)
         for at in range(0, len(payments), size):
             try:
-                said += await self._said(payments[at : at + size], wait_ms, assess)
+                said += await self._said(url, payments[at : at + size], wait_ms, assess)
             except (TimeoutError, aiohttp.ClientError, OperationalError) as error:
                 return said, str(error) or _TIMED_OUT
         return said, ""
 
-    async def _said(self, payments: list[bytes], wait_ms: int, assess: bool) -> list[bytes]:
+    async def _said(
+        self, url: str, payments: list[bytes], wait_ms: int, assess: bool
+    ) -> list[bytes]:
         """Fetch signed attestations from the fraud service within `wait_ms`."""
         required = self._rules.required(payments) if assess else ()
         question, began_s = Question(self._now_ms(), payments, assess, required), time.monotonic()
         try:
             async with asyncio.timeout(wait_ms / 1000):
-                return (await self._asked(msgspec.msgpack.encode(question)))[: len(payments)]
+                return (await self._asked(url, msgspec.msgpack.encode(question)))[: len(payments)]
         finally:
             self._waited.observe(time.monotonic() - began_s)
 
@@ -246,10 +294,10 @@ class ScoredSubmitter:
             )
         return "the service returned a transaction that is not a score or an assessment"
 
-    async def _asked(self, body: bytes) -> list[bytes]:
+    async def _asked(self, url: str, body: bytes) -> list[bytes]:
         if self._session is None:
             self._session = aiohttp.ClientSession()
-        async with self._session.post(self._url, data=body, allow_redirects=False) as response:
+        async with self._session.post(url, data=body, allow_redirects=False) as response:
             answer = bytearray()
             while more := await response.content.read(ANSWER_BYTES_MAX - len(answer)):
                 answer += more
@@ -288,6 +336,9 @@ def scored_submitter(
     rules: Rules,
     now_ms: Callable[[], int],
     registry: CollectorRegistry,
+    screening_service: str = "",
 ) -> ScoredSubmitter | None:
-    """Wrap `node` in a `ScoredSubmitter`, or return None if no fraud service is configured."""
-    return ScoredSubmitter(node, service, rules, now_ms, registry) if service else None
+    """Wrap `node` in a `ScoredSubmitter`, or return None if neither service is configured."""
+    if not (service or screening_service):
+        return None
+    return ScoredSubmitter(node, service, rules, now_ms, registry, screening_service)

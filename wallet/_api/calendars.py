@@ -107,8 +107,8 @@ class CalendarsMixin(InstructionsMixin):
         it.
 
         An extension needs two operators. Either `cosigner` calls `endorse` before you call
-        `extend_day`, or two keys of the wallet's account sign it. An operator is the governor, or
-        the root account or a reviewer of the asset's issuer.
+        `extend_day`, or two keys of the wallet's account sign it (see `needs_cosigner`). An
+        operator is the governor, or the root account or a reviewer of the asset's issuer.
 
         Args:
             asset: The asset code.

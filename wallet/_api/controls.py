@@ -60,8 +60,8 @@ class ControlsMixin(ControlQueriesMixin):
         Args:
             holder: The account to restrict.
             flags: The `RestrictionFlag` values to add.
-            amount: For BLOCK_AMOUNT, the amount to block. It replaces an amount that is already
-                blocked under the same reference or order.
+            amount: For BLOCK_AMOUNT, the amount to block. It replaces the amount that the same
+                reference or order blocks in this asset or, before level 7, in any asset.
             asset: For BLOCK_AMOUNT, the asset code.
             customer: Whether to restrict all accounts of the holder's customer.
             reference: 32 bytes that distinguish this restriction from the bank's others.
@@ -109,7 +109,8 @@ class ControlsMixin(ControlQueriesMixin):
 
         Args:
             holder: The restricted account.
-            flags: The `RestrictionFlag` values to lift. Defaults to all of them.
+            flags: The `RestrictionFlag` values to lift. Defaults to all of them. BLOCK_AMOUNT
+                frees the amounts in all assets.
             customer: Whether the restriction is on the holder's customer.
             reference: The reference of the bank's restriction. For a screening hit, this is the
                 digest of the declined payment.
@@ -227,17 +228,18 @@ class ControlsMixin(ControlQueriesMixin):
         """Build a transaction that moves restricted money, without signing or sending it.
 
         A seizure needs two signatures. Either `cosigner` calls `endorse` before you call `seize`,
-        or two keys of the wallet's account sign it (see `wallet.core.approvals`).
+        or two keys of the wallet's account sign it (see `wallet.core.approvals` and
+        `needs_cosigner`).
 
         Args:
             holder: The account to debit.
             creditor: The account to credit. A bank must use one of its own accounts whose debits
-                are stopped.
+                are stopped, and that belongs to no customer.
             amount: The amount, as a string such as "12.50" or a `Decimal`.
             asset: The asset code.
             reference: The reference of the bank's restriction that covers the amount.
             order: For the freeze authority, the hash of the order that covers the amount.
-            cosigner: A second reviewer at the sender's institution.
+            cosigner: A second reviewer at the sender's institution or, with `order`, the governor.
             id: The idempotency key, as in `pay`. Random by default.
             valid_for_s: The number of seconds within which the seizure must be ordered.
 
@@ -299,7 +301,7 @@ class ControlsMixin(ControlQueriesMixin):
 
         Returns:
             The endorsement's outcome. The reason NOT_APPROVED means that the wallet's account is
-            neither a limit author nor a reviewer.
+            not a limit author, a reviewer or the governor.
 
         Raises:
             NotSent: The wallet's account is the transaction's sender, or the digest is malformed.

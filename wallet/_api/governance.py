@@ -38,7 +38,7 @@ from tallystick.network.wire.transactions import (
 from tallystick.network.wire.transactions.queues import ExtendDay
 from tallystick.wallet._api.submission import SubmissionMixin
 from tallystick.wallet.argument_checks import id_from, milliseconds, refusing
-from tallystick.wallet.core import account_record, control_builder, tx_builder
+from tallystick.wallet.core import account_record, control_builder, two_approvals, tx_builder
 from tallystick.wallet.core.account_record import AccountRecord
 from tallystick.wallet.core.change_description import (
     GovernanceState,
@@ -202,7 +202,7 @@ class GovernanceMixin(SubmissionMixin):
         is left to the ledger.
 
         Args:
-            transaction: The transaction. A seizure with two signatures needs no endorsement.
+            transaction: The transaction. See `needs_cosigner` for a seizure or extension.
 
         Raises:
             NotSent: The endorsement is missing. The id is still unused.
@@ -225,6 +225,36 @@ class GovernanceMixin(SubmissionMixin):
                     "author's keys; nothing was sent"
                 )
             raise NotSent(RejectReason.ENDORSEMENT_MISSING, detail)
+
+    async def needs_cosigner(self, transaction: Seize | ExtendDay) -> bool:
+        """Return whether a seizure or extension needs a cosigner in addition to its sender's keys.
+
+        From protocol level 7, two keys suffice only for a root account at its own bank, for the
+        governor, and for the keys that the freeze authority had when the governor assigned it.
+
+        Args:
+            transaction: The transaction, signed or not.
+
+        Returns:
+            False if the keys that signed it, or else the account's current keys, are enough.
+
+        Raises:
+            Denied: The token is invalid or may not read the sender's account.
+            Untrusted: No node returned a valid proof.
+            Unreachable: No node responded.
+        """
+        sender = await self.balance(AccountId(transaction.account))
+        if (len(transaction.witnesses) or sender.threshold) < 2:
+            return True
+        if (await self.level()).level < two_approvals.LEVEL:
+            return False
+        return not await two_approvals.are_keys_trusted(
+            transaction,
+            [witness.key for witness in transaction.witnesses] or sender.keys,
+            is_root=sender.serial == 0,
+            founding_governor=self.terms.root_account(self.network.genesis.governor),
+            read_record=self.record,
+        )
 
     async def raise_level(
         self,
@@ -319,7 +349,8 @@ class GovernanceMixin(SubmissionMixin):
     async def _endorser(self, transaction: Transaction) -> bytes | None:
         """Return the account that must endorse a transaction, or None if none is required."""
         if isinstance(transaction, Seize | ExtendDay):
-            return None if len(transaction.witnesses) >= 2 else transaction.cosigner
+            is_alone = len(transaction.witnesses) < 2 or await self.needs_cosigner(transaction)
+            return transaction.cosigner if is_alone else None
         if not isinstance(transaction, Change | ChangePolicy):
             return None
         policy = transaction if isinstance(transaction, ChangePolicy) else None

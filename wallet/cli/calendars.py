@@ -182,9 +182,9 @@ def extend(
             cosigner=cosigner,
             id=sender.id,
         )
-        if cosigner is None and (await wallet.balance()).threshold < 2:
+        if cosigner is None and await wallet.needs_cosigner(planned):
             raise BadFile(
-                "an extension needs two operators, but the sending account requires one signature",
+                "an extension needs two operators, but the sending account counts as one",
                 hint="Name a second operator with --cosigner ACCOUNT.",
             )
         return await wallet.send(wallet.sign(planned))

@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from tallystick.network.proofs.aml_findings import DECISIONS
+from tallystick.network.proofs.aml_findings import DECISIONS, FIRST_CONTROL_RULE, label_findings
 from tallystick.network.proofs.receipts import Receipt, Receipt2
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.transactions import (
@@ -14,9 +14,6 @@ from tallystick.network.wire.transactions import (
 )
 from tallystick.wallet.core.change_description import grouped_amount
 from tallystick.wallet.core.tx_builder import Terms
-
-FIRST_CONTROL_RULE = 100
-"""Findings with lower rule numbers come from the rules of protocol levels 1 to 3."""
 
 
 def describe_control(
@@ -69,14 +66,15 @@ def control_findings(receipt: Receipt | None, terms: Terms, asset: str) -> list[
 
     return [
         {
-            "rule": f"R{each.rule}",
-            "decision": DECISIONS[each.outcome],
-            "explanation": explain_control(each, amount) or "A rule of a later release.",
+            "rule": f"R{finding.rule}",
+            "label": label,
+            "decision": DECISIONS[finding.outcome],
+            "explanation": explain_control(finding, amount) or "A rule of a later release.",
         }
-        for each in findings
+        for finding, label in zip(findings, label_findings(findings), strict=True)
     ]
 
 
 def control_line(finding: dict[str, Any]) -> str:
     """Format an entry of `control_findings` as one line."""
-    return f"{finding['rule']} {finding['decision']:6} {finding['explanation']}"
+    return f"{finding['label']} {finding['decision']:6} {finding['explanation']}"

@@ -1,5 +1,6 @@
 """The `tallystick controls` commands that send nothing, such as `show`, `rules` and `starter`."""
 
+from collections import Counter
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
@@ -19,6 +20,7 @@ from tallystick.wallet.errors import Denied
 if TYPE_CHECKING:
     from tallystick.network.proofs.control_records import Restriction
     from tallystick.wallet.client import Wallet
+    from tallystick.wallet.core.outcomes import Interim
     from tallystick.wallet.core.tx_builder import Terms
     from tallystick.wallet.history.control_history import RestrictionChange
     from tallystick.wallet.reads.controls import AccountControls
@@ -106,6 +108,55 @@ def _restriction(found: "Restriction", on_customer: bool, terms: "Terms") -> dic
         "asset": found.asset or None,
         "description": f"{said} ({grounds_text(found.by_authority, found.reference)})",
     }
+
+
+@grouped
+def reserved(
+    holder: Annotated[str, typer.Argument(metavar="ACCOUNT", help="Account id (40 hex digits).")],
+    *,
+    reader: Reader,
+    json: Json = False,
+) -> None:
+    """List the holds, authorizations and deals that reserve an account's funds, oldest first.
+
+    The books service lists them, and each is verified against its receipt.
+    """
+
+    async def call(wallet: "Wallet") -> list[dict[str, Any]]:
+        return [
+            _reservation(payment, wallet.terms)
+            for payment in await wallet.reserved_payments(holder)
+        ]
+
+    with reporting_errors(json):
+        payments = reader.run(call, key=False)
+        if json:
+            show_json({"reserved": payments})
+        elif payments:
+            rows = [
+                (payment["digest"], payment["reason"], _amounts_text(payment["amounts"]))
+                for payment in payments
+            ]
+            show_table(("digest", "reason", "reserved"), rows)
+        else:
+            typer.echo("no reserved funds")
+
+
+def _reservation(payment: "Interim", terms: "Terms") -> dict[str, Any]:
+    totals: Counter[str] = Counter()
+    for leg in payment.legs:
+        if leg.payer == payment.reference.account:
+            totals[leg.asset] += leg.amount_minor
+    return {
+        "id": payment.reference.id.hex(),
+        "digest": payment.reference.digest.hex(),
+        "reason": payment.reason.code,
+        "amounts": {asset: terms.text(minor, asset) for asset, minor in totals.items()},
+    }
+
+
+def _amounts_text(amounts: dict[str, str]) -> str:
+    return ", ".join(f"{amount} {asset}" for asset, amount in amounts.items())
 
 
 @grouped

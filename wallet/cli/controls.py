@@ -14,6 +14,7 @@ import typer
 
 from tallystick.common.atomic_files import write_output
 from tallystick.network.wire.transactions.controls import RestrictionFlag
+from tallystick.wallet.argument_checks import refusing
 from tallystick.wallet.cli import control_reports
 from tallystick.wallet.cli.option_groups import Group, grouped
 from tallystick.wallet.cli.options import Amount, Json
@@ -142,7 +143,8 @@ def block(
 ) -> None:
     """Block an amount, which the account then cannot spend.
 
-    The amount replaces any amount that is blocked under the same reference or order.
+    The amount replaces the one that the same reference or order blocks in this asset. Before
+    protocol level 7, it replaces the amount in any asset.
     """
     _restrict(sender, holder, RestrictionFlag.BLOCK_AMOUNT, grounds, blocked=(amount, asset))
 
@@ -160,7 +162,11 @@ def lift(
     grounds: GroundsOptions,
     sender: Sending,
 ) -> None:
-    """Lift a restriction. Restrictions under other references or orders stay in force."""
+    """Lift a restriction. Restrictions under other references or orders stay in force.
+
+    Lifting `block` frees the amounts in all assets. To keep one asset blocked, lower the other's
+    amount with `controls block` instead.
+    """
     if unknown := set(only or ()) - LIFTED.keys():
         raise typer.BadParameter(f"--only must be one of {', '.join(LIFTED)}, not {min(unknown)!r}")
     flags = RestrictionFlag(sum(LIFTED[name] for name in set(only or LIFTED)))
@@ -203,8 +209,8 @@ def seize(
 ) -> None:
     """Prepare a seizure of restricted money, for two people to sign.
 
-    Requires --approvals FILE. Either two keys of the sending account sign the file, or one key
-    signs it and the cosigner endorses it.
+    Requires --approvals FILE. The sender signs the file, and the cosigner endorses it. A root
+    account or the freeze authority can instead sign with two keys.
     """
     if sender.who.approvals is None:
         raise typer.BadParameter("a seizure needs two signatures: pass --approvals FILE")
@@ -220,12 +226,47 @@ def seize(
             cosigner=cosigner,
             id=sender.id,
         )
-        if cosigner is None and (await wallet.balance()).threshold < 2:
+        if cosigner is None and await wallet.needs_cosigner(planned):
             raise BadFile(
-                "a seizure needs two signatures, but the sending account requires only one",
-                hint="Name a second reviewer with --cosigner ACCOUNT.",
+                "a seizure needs two signatures, but the sending account counts as one",
+                hint="Name a second reviewer with --cosigner ACCOUNT. The freeze authority can "
+                "also name the governor, or have the governor confirm its keys by assigning the "
+                "role again.",
             )
         return await wallet.send(wallet.sign(planned))
+
+    sender.send(call)
+
+
+app.command()(control_reports.reserved)
+
+
+@app.command()
+@grouped
+def recall(
+    holder: Target,
+    digest: Annotated[
+        str, typer.Argument(help="Digest of the payment, as shown by `controls reserved`.")
+    ],
+    *,
+    sender: Sending,
+) -> None:
+    """Deny a pending payment as the freeze authority, so that its funds can be seized (level 7).
+
+    An order must stop the account's debits, or block more than the account has available.
+    """
+    from tallystick.wallet.core.control_builder import hash_from
+
+    async def call(wallet: "Wallet") -> "Outcome":
+        with refusing():
+            wanted = hash_from(digest, "the digest")
+        for payment in await wallet.reserved_payments(holder):
+            if payment.reference.digest == wanted:
+                return await wallet.recall(payment, id=sender.id, timeout_s=sender.timeout_s)
+        raise NotFound(
+            f"no payment with this digest reserves funds of account {holder}; nothing was sent",
+            hint="`tallystick controls reserved ACCOUNT` lists the payments that are pending.",
+        )
 
     sender.send(call)
 

@@ -11,8 +11,9 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
 
+from tallystick.network.proofs.aml_findings import FIRST_CONTROL_RULE
 from tallystick.wallet.argument_checks import refusing
-from tallystick.wallet.cli.control_output import FIRST_CONTROL_RULE, control_findings, control_line
+from tallystick.wallet.cli.control_output import control_findings, control_line
 from tallystick.wallet.cli.instruction_output import leg_document
 from tallystick.wallet.cli.option_groups import grouped
 from tallystick.wallet.cli.options import Holder, Json

@@ -6,7 +6,7 @@ from typing import Any, Final
 import typer
 
 from tallystick.network.proofs.actions import ACTION_RESULTS
-from tallystick.network.proofs.aml_findings import DECISIONS
+from tallystick.network.proofs.aml_findings import DECISIONS, FIRST_CONTROL_RULE
 from tallystick.network.proofs.governance_records import SCORE_MAX
 from tallystick.network.proofs.outcome_checks import moved_in
 from tallystick.network.proofs.receipts import Receipt, Receipt2
@@ -29,7 +29,6 @@ from tallystick.network.wire.transactions import (
 )
 from tallystick.network.wire.transactions.codec import decode, later_kind
 from tallystick.wallet.cli.control_output import (
-    FIRST_CONTROL_RULE,
     control_findings,
     control_line,
     describe_control,
@@ -211,6 +210,7 @@ def finding_document(finding: RuleFinding, terms: Terms, asset: str) -> dict[str
     """Convert an AML rule finding to a JSON object, with amounts as decimal strings."""
     return {
         "rule": finding.rule,
+        "label": finding.label,
         "version": finding.version,
         "decision": finding.decision,
         "observed": terms.text(finding.observed_minor, asset),

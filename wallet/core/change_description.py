@@ -192,6 +192,8 @@ def describe_change(
             continue
         duty = DUTIES.get(role.role, "").format(days=role.after_ms // DAY_MS, subject=role.role)
         yield f"{_capital(names.account(role.holder))} becomes {owner}{role.role}{': it ' + duty if duty else ''}.{_holder(role.role, now, names)}"
+        if role.role == FREEZE_AUTHORITY:
+            yield "Check that account's keys: any two of them can then seize without a cosigner."
     author = None if now is None else now.roles.get(LIMIT_AUTHOR)
     may_have_author = now is None or (author is not None and author.holder != NO_ACCOUNT)
     if may_have_author and any(role.role == LIMIT_AUTHOR for role in change.roles):

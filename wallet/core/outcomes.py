@@ -56,13 +56,15 @@ class RuleFinding:
     """
 
     rule: str
-    """The rule's id, from "R01" to "R30"."""
+    """The rule's id, such as "R04". Limit rows can share an id; see `label`."""
     version: int
     decision: str
     observed_minor: int
     threshold_minor: int
     headroom_minor: int
     """The amount that the account can still send under this rule."""
+    label: str = field(default="", compare=False, repr=False)
+    """A name that is unique within the receipt, such as "R151/24h"."""
 
 
 class Told:

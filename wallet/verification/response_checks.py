@@ -13,7 +13,7 @@ from typing import TypeVar
 
 from msgspec.structs import replace
 
-from tallystick.network.proofs.aml_findings import Unit, fits
+from tallystick.network.proofs.aml_findings import Unit, fits, label_findings
 from tallystick.network.proofs.control_proofs import (
     ProvenControls,
     check_controls,
@@ -425,11 +425,19 @@ def _findings(receipt: Receipt) -> tuple[RuleFinding, ...]:
     shown = () if receipt.findings is None else receipt.findings.findings
     return tuple(
         [
-            RuleFinding(f"R{each.rule:02}", each.version, DECISIONS[each.outcome], each.observed, each.threshold, each.headroom)
-            for each in shown
-            if each.unit == Unit.MINOR
+            RuleFinding(
+                f"R{finding.rule:02}",
+                finding.version,
+                DECISIONS[finding.outcome],
+                finding.observed,
+                finding.threshold,
+                finding.headroom,
+                label,
+            )
+            for finding, label in zip(shown, label_findings(shown), strict=True)
+            if finding.unit == Unit.MINOR
         ]
-    )  # fmt: skip
+    )
 
 
 def _finding(finding: WireFinding) -> RuleFinding:
@@ -440,6 +448,7 @@ def _finding(finding: WireFinding) -> RuleFinding:
         finding.observed_minor,
         finding.threshold_minor,
         finding.headroom_minor,
+        f"R{finding.rule:02}",
     )
 
 

@@ -23,8 +23,10 @@ from tallystick.network.wire.ids import AccountId, PaymentId, TxDigest
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Seize
 from tallystick.services.books.officer import Officer
+from tallystick.services.books.projection.controls import binding_orders_position
 from tallystick.services.books.queries.blocked_amounts import BlockedAmount
 from tallystick.services.books.queries.cases import require_case
+from tallystick.services.books.queries.customers import customer_of
 from tallystick.services.books.queries.filters import LIMIT_MAX, PaymentQuery
 from tallystick.services.books.queries.holds import payments_at
 from tallystick.services.books.queries.name_lookup import parties_by_account
@@ -80,7 +82,7 @@ async def plan_seizure(
         f"{blocked.account.hex()} into account {accounts.creditor.hex()}."
     )
     author = await asyncio.to_thread(conceal, books.keys, officer.name)
-    value = b64encode(msgpack.encode(fields)).decode()
+    value = b64encode(msgpack.encode((*fields, asset.code))).decode()
 
     def write(connection: Connection) -> None:
         lock_head(connection, key.bank)
@@ -116,8 +118,11 @@ def _latest_plan(look: ReadSnapshot, key: CaseKey, blocked: BlockedAmount) -> Se
     events, reference = CASE_EVENTS.c, blocked.restriction.reference
     plans = select(events.value).where(key.events(), events.kind == EventKind.SEIZURE.value)
     for value in look.connection.scalars(plans.order_by(events.number.desc())).all():
-        prefix, sender, cosigner, creditor, minor, until_ms = msgpack.decode(b64decode(value))
-        if reference.startswith(prefix):
+        prefix, sender, cosigner, creditor, minor, until_ms, *rest = msgpack.decode(
+            b64decode(value)
+        )
+        # Older plans name no asset. They date from when a reference could block only one.
+        if reference.startswith(prefix) and rest in ([], [blocked.asset.code]):
             id_, chain = sha256(value.encode()).digest(), chain_of(genesis_hash(look.genesis))
             envelope = chain, look.genesis.lane, AccountId(sender), PaymentId(id_), until_ms, ZERO
             moved = AccountId(blocked.account), creditor, blocked.asset.code, minor
@@ -146,6 +151,9 @@ def _check_accounts(
         _refuse("The blocked account must differ from the customer's account.")
     if not any(each.flags & STOPS_DEBITS for each in restrictions):
         _refuse("The blocked account's debits are not stopped. Stop them on its controls page.")
+    is_binding = binding_orders_position(look.connection, look.tables) is not None
+    if is_binding and customer_of(look, officer.viewer, accounts.creditor) is not None:
+        _refuse("That account is linked to a customer. Choose one of your bank's own accounts.")
 
 
 def _refuse(message: str) -> NoReturn:

@@ -37,6 +37,11 @@ class BlockedAmount:
         return self.restriction.accounts[0]
 
     @property
+    def key(self) -> tuple[bytes, bytes]:
+        """The account and the reference, which the amounts of one payment's assets share."""
+        return self.account, self.restriction.reference
+
+    @property
     def asset(self) -> Asset:
         """The blocked asset."""
         return present(self.restriction.asset, "a blocked amount has no asset")
@@ -51,7 +56,14 @@ def blocked_amounts(
         if each.payee is not None and each.amount_minor:
             states = _hit_states(look, viewer, each)
             found.append(BlockedAmount(each, frozenset(states), next_step(states.values())))
-    return found
+    # A release frees every asset under the reference, so it waits for all of them.
+    undecided = {amount.key for amount in found if amount.step != "release"}
+    return [
+        replace(amount, step="review")
+        if amount.step == "release" and amount.key in undecided
+        else amount
+        for amount in found
+    ]
 
 
 def blocked_in_case(look: ReadSnapshot, viewer: Viewer, case: CaseFile) -> list[BlockedAmount]:
@@ -81,6 +93,7 @@ def _hit_states(
     versions, payments = look.tables.controls.restrictions.c, look.tables.payments.c
     account, payee = restriction.accounts[0], present(restriction.payee, "a hit has no payee")
     own = select(versions.reference, versions.position).where(versions.subject == account)
+    own = own.where(versions.asset == present(restriction.asset, "a hit has no asset").code)
     began = dict(look.connection.execute(own.order_by(versions.position.desc())).all())
     attested = look.connection.execute(
         select(HITS.c.id, HITS.c.state, BLOCKED.c.digest)

@@ -4,6 +4,8 @@ findings, and the buttons that restrict it. Only its bank and the supervisor may
 
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
+from functools import reduce
+from operator import or_
 from secrets import token_bytes
 from typing import Final
 
@@ -22,6 +24,7 @@ from tallystick.services.books.queries.blocked_amounts import blocked_amounts
 from tallystick.services.books.queries.customers import Customer, customer_of
 from tallystick.services.books.queries.filters import LIMIT_MAX
 from tallystick.services.books.queries.incoming_findings import IncomingPage, incoming_findings
+from tallystick.services.books.queries.limit_findings import amount_text
 from tallystick.services.books.queries.limit_rows import KnownLimitSet, limit_sets_in_force
 from tallystick.services.books.queries.name_lookup import (
     parties,
@@ -106,8 +109,11 @@ async def prepare(visit: PageRequest) -> web.StreamResponse:
         whole_customer, reference = form.get("scope") == "customer", bytes(32)
     else:
         lifted = _lifted(found, form)
-        lift, whole_customer, reference = lifted.flags, bool(lifted.customer), lifted.reference
+        lift = reduce(or_, (entry.flags for entry in lifted))
+        whole_customer, reference = bool(lifted[0].customer), lifted[0].reference
+        freed = [amount_text(entry.asset)(entry.amount_minor) for entry in lifted if entry.asset]
         title, effect = "Lift restriction", f"Lifts: {restrictions_text(lift)}."
+        effect += f" Frees {' and '.join(freed)}." if freed else ""
     if whole_customer and found.customer is None:
         raise Refused(RejectReason.BAD_FIELD, "This account is not linked to a customer.")
     draft = control_builder.restrict(
@@ -132,22 +138,24 @@ async def prepare(visit: PageRequest) -> web.StreamResponse:
     return control_signing.sign_page(visit, draft, title, facts, back)
 
 
-def _lifted(found: AccountControls, form: Mapping[str, str]) -> KnownRestriction:
-    """Return the bank's restriction that the form names."""
-    for each in found.restrictions:
-        if (
-            form.get("lift")
-            == f"{'customer' if each.customer else 'account'}:{each.reference.hex()}"
-        ):
-            if each.by_authority:
-                continue
-            if each.reference in found.uncleared:
-                raise Refused(RejectReason.BAD_FIELD, "Clear the screening hit in its case first.")
-            return each
-    raise Refused(
-        RejectReason.BAD_FIELD,
-        "Your bank has no such restriction in force. Only the freeze authority can lift an order.",
-    )
+def _lifted(controls: AccountControls, form: Mapping[str, str]) -> list[KnownRestriction]:
+    """Return the bank's restrictions under the reference that the form names, in all assets."""
+    lifted = [
+        entry
+        for entry in controls.restrictions
+        if form.get("lift")
+        == f"{'customer' if entry.customer else 'account'}:{entry.reference.hex()}"
+        and not entry.by_authority
+    ]
+    if not lifted:
+        raise Refused(
+            RejectReason.BAD_FIELD,
+            "Your bank has no such restriction in force. Only the freeze authority can lift an "
+            "order.",
+        )
+    if lifted[0].reference in controls.uncleared:
+        raise Refused(RejectReason.BAD_FIELD, "Clear the screening hit in its case first.")
+    return lifted
 
 
 def _load(look: ReadSnapshot, viewer: Viewer, account: bytes) -> AccountControls:

@@ -1,6 +1,6 @@
 """The page on which officers release or seize the amounts that a case's hits have blocked."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from secrets import token_bytes
 from typing import Final, NamedTuple
 
@@ -50,8 +50,15 @@ async def act(visit: PageRequest) -> web.StreamResponse:
     """Prepare a seizure, or render the signing page of a release, an endorsement or a seizure."""
     officer, form = _officer(visit), await control_signing.read_bank_form(visit)
     case, amounts = await visit.ask(lambda look, _: _load(look, visit))
+    under_reference = [
+        amount
+        for amount in amounts
+        if amount.blocked.restriction.reference.hex() == form.get("reference")
+    ]
     named = (
-        it for it in amounts if it.blocked.restriction.reference.hex() == form.get("reference")
+        amount
+        for amount in under_reference
+        if form.get("asset") in (None, amount.blocked.asset.code)
     )
     blocked, plan = next(named, (None, None))
     action, number = form.get("action"), case.summary.number
@@ -59,7 +66,8 @@ async def act(visit: PageRequest) -> web.StreamResponse:
         if blocked is None or blocked.step != ("release" if action == "release" else "seize"):
             return await _page(visit, _CHANGED)
         if action == "release":
-            return _release_page(visit, blocked, parse_account(form.get("signer", "")), number)
+            released = [amount.blocked for amount in under_reference]
+            return _release_page(visit, released, parse_account(form.get("signer", "")), number)
         if action == "plan":
             accounts = await _chosen_accounts(visit, form)
             await plan_seizure(visit.pages.books, officer, number, blocked, accounts, visit.now_ms)
@@ -78,8 +86,10 @@ async def _chosen_accounts(visit: PageRequest, form: Mapping[str, str]) -> Seizu
 
 
 def _release_page(
-    visit: PageRequest, blocked: BlockedAmount, signer: AccountId, number: int
+    visit: PageRequest, released: Sequence[BlockedAmount], signer: AccountId, number: int
 ) -> web.Response:
+    """Render the signing page that frees all amounts under one reference."""
+    blocked = released[0]
     draft = control_builder.restrict(
         Terms.of(visit.pages.books.genesis),
         account=signer,
@@ -90,7 +100,8 @@ def _release_page(
         now_ms=visit.now_ms,
         valid_for_ms=control_signing.VALID_MS,
     )
-    title = f"Release {amount_text(blocked.asset)(blocked.restriction.amount_minor)}"
+    amounts = (amount_text(entry.asset)(entry.restriction.amount_minor) for entry in released)
+    title = f"Release {' and '.join(amounts)}"
     effect = "The customer can spend the amount again. The declined payment is not repeated."
     facts = ("Account", blocked.account.hex()), ("Effect", effect)
     return control_signing.sign_page(visit, draft, title, facts, _path(number))

@@ -295,8 +295,7 @@ def reserved_funds(play: Play) -> None:
     assert run_cosigned(s, seizure) == "SETTLED"
 
 
-SCENES = (
-    *(scene for scene in controls.SCENES if scene is not controls.assessments),
+NEW_SCENES = (
     reviewer_approvals,
     authority_approvals,
     hosted_roles,
@@ -306,4 +305,5 @@ SCENES = (
     hits_per_asset,
     reserved_funds,
 )
+SCENES = (*(scene for scene in controls.SCENES if scene is not controls.assessments), *NEW_SCENES)
 """The scenes of level 4 whose outcomes are unchanged, followed by the new ones."""

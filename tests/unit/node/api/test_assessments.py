@@ -12,7 +12,14 @@ from tallystick.network.proofs.governance_records import ScoreRule
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.score_request import PATH, Question
-from tallystick.network.wire.transactions import NO_ACCOUNT, NewRole, Payment, Subject, Transfer
+from tallystick.network.wire.transactions import (
+    NO_ACCOUNT,
+    ChangePolicy,
+    NewRole,
+    Payment,
+    Subject,
+    Transfer,
+)
 from tallystick.network.wire.transactions.codec import body_id, decode, encode
 from tallystick.network.wire.transactions.controls import LimitRow, LimitSet
 from tallystick.node.api import assessment_rules
@@ -23,6 +30,7 @@ from tallystick.node.core.effects import Answer
 from tallystick.node.core.events import Wait
 from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.storage.memory_store import MemoryStore
+from tests.ledger_actions import NO_CHANGE
 from tests.unit.contracts.test_scores import Scoring
 from tests.unit.node.api.test_fraud_client import SCORE, Node
 from tests.unit.node.api.test_fraud_client import rules_of as scoring_rules_of
@@ -136,3 +144,50 @@ async def test_a_payment_that_was_too_early_for_its_assessment_is_not_ordered_wi
     assert [each.state for each in answers] == ["final", "refused", "final"]
     assert alone == answers[1:2]
     assert (alone[0].reason, alone[0].detail) == (RejectReason.TOO_FAR_DEADLINE, "Check the clock.")
+
+
+@pytest.mark.parametrize(
+    ("level", "is_configured", "attesters", "missing"),
+    [(6, True, [BANK], 0), (7, False, [BANK], 1), (7, True, [BANK, SHOP], 0)],
+)
+async def test_network_screening_rule_also_queries_the_networks_service(
+    level: int, is_configured: bool, attesters: list[int], missing: int
+) -> None:
+    lab, node, app = Controlled(), Node(), web.Application()
+    for number in range(6, level + 1):
+        lab.done(lab.raises(level=number, valid_for_ms=lab.valid_for_ms))
+    lab.set_policy(roles=(NewRole("attester", lab.root(BANK), 0, ZERO),))
+    rules = (LimitSet("USD", 2, NO_ACCOUNT, (SCREENING,), ZERO),)
+    fields = NO_CHANGE | {"roles": (NewRole("screening", lab.root(SHOP), 0, ZERO),)}
+    governor = lab.genesis.governor
+    assert not lab.ordered(
+        governor, ChangePolicy, governor, for_bank=False, limit_sets=rules, **fields
+    ).reason
+
+    async def assess(request: web.Request) -> web.Response:
+        account = lab.root(int(request.match_info["bank"]))
+        attestation = encode(replace(SCORE, account=account, subject=int(Subject.ASSESSMENT)))
+        return web.Response(body=msgspec.msgpack.encode([attestation]))
+
+    app.router.add_post("/{bank}" + PATH, assess)
+    payment = transfer(lab)
+    async with TestServer(app) as server:
+        own_url, network_url = (str(server.make_url(f"/{bank}")) for bank in (BANK, SHOP))
+        submitter = ScoredSubmitter(
+            node,
+            own_url,
+            rules_of(lab),
+            lambda: 0,
+            node.registry,
+            network_url if is_configured else "",
+        )
+        await submitter.submit([payment], Wait.FINAL, BANK, 1.0)
+        await submitter.close()
+    *attestations, last = node.given
+    assert {decode(bodies[0]).account for bodies, _ in attestations} == set(
+        map(lab.root, attesters)
+    )
+    assert last == ([payment], BANK)
+    assert (
+        node.registry.get_sample_value("tallystick_scores_total", {"result": "missing"}) == missing
+    )

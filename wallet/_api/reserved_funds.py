@@ -1,0 +1,119 @@
+"""`Wallet` methods with which the freeze authority reaches reserved funds (protocol level 7).
+
+    for payment in await authority.reserved_payments(account):
+        await authority.recall(payment)
+
+A recalled payment's funds return to the payer's account, where the order covers them.
+"""
+
+import asyncio
+from typing import Final
+
+from tallystick.network.wire.ids import AccountId, BodyId, PaymentId, TxDigest
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.transactions import Instruction, Payment
+from tallystick.network.wire.transactions.codec import decode
+from tallystick.network.wire.transactions.instructions import ResolveAction
+from tallystick.wallet._api.instructions import LOOKUPS_MAX, InstructionsMixin
+from tallystick.wallet.argument_checks import account_from, id_from
+from tallystick.wallet.core import instruction_builder
+from tallystick.wallet.core.instruction_builder import PendingKey
+from tallystick.wallet.core.outcomes import Interim, Outcome, Reference
+from tallystick.wallet.errors import NotSent
+
+RECALL_LEVEL: Final = 7
+
+
+class ReservedFundsMixin(InstructionsMixin):
+    """The `Wallet` methods that list and recall the payments that reserve an account's funds."""
+
+    async def reserved_payments(self, holder: AccountId | str) -> list[Interim]:
+        """List the holds, authorizations and sides of deals that reserve an account's funds.
+
+        The books service lists them, and each is verified against its receipt. The token must be
+        that of the account's bank or a supervisor.
+
+        Args:
+            holder: The paying account.
+
+        Returns:
+            The pending payments, oldest first.
+
+        Raises:
+            NotSent: `holder` is malformed.
+            BadFile: `network.json` lists no books service.
+            Denied: The token is invalid or may not read this account.
+            Untrusted: A response failed verification.
+            Unreachable: The books service or the nodes did not respond.
+        """
+        self._check_open()
+        payer = account_from(holder)
+        listed, _ = await self.books.pending(payer, None)
+        digests = {digest: id_ for account, id_, digest in listed if account == payer}
+        for case in await self.books.cases():
+            if case.payment.payer.account == payer.hex():
+                digests[bytes.fromhex(case.digest)] = bytes.fromhex(case.payment.id)
+        references = [
+            Reference(payer, PaymentId(id_), TxDigest(digest), BodyId(b""))
+            for digest, id_ in digests.items()
+        ]
+        reserved: list[Interim] = []
+        for start in range(0, len(references), LOOKUPS_MAX):
+            lookups = map(self._latest, references[start : start + LOOKUPS_MAX])
+            reserved += [
+                outcome
+                for outcome in await asyncio.gather(*lookups)
+                if isinstance(outcome, Interim) and outcome.state == "held"
+            ]
+        return sorted(reserved, key=_ledger_position)
+
+    async def recall(
+        self,
+        payment: Interim,
+        *,
+        id: PaymentId | str | None = None,  # noqa: A002  # same keyword as in `pay`
+        timeout_s: float | None = None,
+    ) -> Outcome:
+        """Deny a pending payment as the freeze authority, so that its funds can be seized.
+
+        An order must stop the payer's debits, or block more of the payment's asset than the payer
+        has available. The funds return at the end of the block. Requires protocol level 7.
+
+        Args:
+            payment: An entry of `reserved_payments`, or a pending outcome from `resolve`.
+            id: The idempotency key, as in `pay`. Random by default.
+            timeout_s: The maximum time to wait, in seconds.
+
+        Returns:
+            The outcome of the recall. The reason NOT_PENDING means that the payment has ended, or
+            that no order of the wallet's account reaches its funds.
+
+        Raises:
+            NotSent: The payment is not pending, or the protocol level is too low.
+            NotAccepted: The validators refused the transaction before ordering it.
+            OutcomeUnknown: The transaction may still settle. Pass the error to `resolve`.
+        """
+        await self._require_instructions("recalling a payment", RECALL_LEVEL)
+        draft = instruction_builder.resolve(
+            self.terms,
+            _pending_key(payment),
+            ResolveAction.DENY,
+            account=self.account,
+            id=id_from(id),
+            now_ms=self._time_ms(),
+        )
+        return await self._sign_and_send(draft, id is not None, "final", timeout_s)
+
+
+def _ledger_position(payment: Interim) -> tuple[int, int]:
+    return payment.receipt.outcome.height, payment.receipt.outcome.index
+
+
+def _pending_key(payment: Interim) -> PendingKey:
+    signed = decode(payment.receipt.transaction) if isinstance(payment, Interim) else None
+    if isinstance(signed, Instruction):
+        return instruction_builder.pending_key_of(signed, payment.reference.digest)
+    if not isinstance(signed, Payment):
+        raise NotSent(RejectReason.NOT_PENDING, "the payment is not pending; nothing was sent")
+    digest = payment.reference.digest
+    return PendingKey(signed.account, signed.id, digest, signed.asset, signed.amount_minor)

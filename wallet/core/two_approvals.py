@@ -1,0 +1,34 @@
+"""Predicts whether two keys of one account count as two people, from protocol level 7.
+
+The ledger's rule is `tallystick.contracts.attestations.has_two_approvals`. The wallet checks it
+before sending, because a rejection would use up the transaction's id.
+"""
+
+from collections.abc import Awaitable, Callable, Collection
+from typing import Final
+
+from tallystick.network.proofs.governance_records import GOVERNOR, KEYS, ROLE
+from tallystick.network.proofs.state_records import ProvenRecord
+from tallystick.network.wire.transactions import ExtendDay, Seize
+
+LEVEL: Final = 7
+"""The first protocol level at which an account cannot vouch for its own second key."""
+
+
+async def are_keys_trusted(
+    transaction: Seize | ExtendDay,
+    keys: Collection[bytes],
+    *,
+    is_root: bool,
+    founding_governor: bytes,
+    read_record: Callable[[str], Awaitable[ProvenRecord]],
+) -> bool:
+    """Return whether two or more `keys` of the sender can approve a transaction on their own."""
+    by_authority = isinstance(transaction, Seize) and transaction.by_authority
+    if not by_authority and (is_root or isinstance(transaction, Seize)):
+        return is_root
+    role = (await read_record(f"role/{GOVERNOR}")).value
+    if transaction.account == (founding_governor if role is None else ROLE.decode(role).holder):
+        return True
+    confirmed = (await read_record("authority-keys")).value if by_authority else None
+    return confirmed is not None and len(set(KEYS.decode(confirmed).keys).intersection(keys)) >= 2
