@@ -75,7 +75,7 @@ def test_two_keys_of_a_reviewer_need_a_cosigner_until_confirmed_as_authority(
 ) -> None:
     keys = [LocalSigner.generate() for _ in range(2)]
     with customer(net) as desk, net.blocking_wallet("central-bank") as governor:
-        assert desk.replace_keys([key.public for key in keys], threshold=2)
+        assert desk.replace_keys([signer.key for signer in keys], threshold=2)
         other = net.account("bank-b")
         by_bank = desk.plan_seizure(other, desk.account, "1.00", "USD")
         by_order = desk.plan_seizure(other, desk.account, "1.00", "USD", order=ORDER)

@@ -199,8 +199,11 @@ class Settling(Actions):
             fields = {"deciders": tuple(staff), "two_above": (), "replaces": replaced(named)}
             return [self.sign(Appoint, root, **fields)]
         order = self.restrict(root, holder, RestrictionFlag.BLOCK_AMOUNT, order=2, amount_minor=90)
-        seizure = self.seize(root, holder, payee, 90, order=2, cosigner=staff[0])
-        return [order, self.endorse(staff[0], seizure), seizure]
+        cosigner = staff[0]
+        if level_in(self.record(LEVEL_KEY)).independent_approvals:  # its own appointee is refused
+            cosigner = self._root(self.world.genesis.governor)
+        seizure = self.seize(root, holder, payee, 90, order=2, cosigner=cosigner)
+        return [order, self.endorse(cosigner, seizure), seizure]
 
     def split_payment(self) -> list[Transaction]:
         payer, *payees = self._anyone(3)
