@@ -48,7 +48,14 @@ def test_authority_recalls_reserved_funds_and_seizes_them(net: RunningNetwork) -
         issuer, expires_s = tokens.load_issuer(net.folder / "tokens"), int(time.time()) + 3_600
         participant = authority.balance().participant
         token.write_text(
-            tokens.issue(issuer, Terms.of(net.file.genesis).chain, "authority", scopes, participant, expires_s)
+            tokens.issue(
+                issuer,
+                Terms.of(net.file.genesis).chain,
+                "authority",
+                scopes,
+                participant,
+                expires_s,
+            )
         )
         signs += "--token-file", token
         listed = json.loads(run("controls", "reserved", holder.account.hex(), "--json", *signs))
