@@ -170,6 +170,7 @@ class BlockingWallet:
     pay_request = _blocking(Wallet.pay_request)
     refund = _blocking(Wallet.refund)
     request_status = _blocking(Wallet.request_status)
+    cancel_request = _blocking(Wallet.cancel_request)
     sign_badge = _delegated(Wallet.sign_badge)
 
     # Splits, authorizations and deals
@@ -334,6 +335,8 @@ class BlockingWallet:
     ) -> PaymentRequest:
         if asset not in self.wallet.terms.exponents:
             self._run(self.wallet._know(asset))
+        if capture == "manual" or split is not None:
+            self._run(self.wallet._check_payable(capture, split))
         return self.wallet.request(
             amount,
             asset,

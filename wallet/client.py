@@ -16,6 +16,8 @@ from pathlib import Path
 from types import TracebackType
 from typing import Self, TypeVar
 
+from msgspec import structs
+
 from tallystick.common.clock import unix_ms
 from tallystick.network.wire.eip712 import Digester, Domain
 from tallystick.network.wire.errors import Refused
@@ -265,7 +267,9 @@ class Wallet(
         if may_wait:
             named = creditor, amount, asset, id, valid_for_s, payload_root
             return await self._pay_or_wait(*named, wait=wait, timeout_s=timeout_s, keep=keep)
+        now_ms = self._time_ms()
         with refusing():
+            is_late = id is not None and 0 < settle_by_ms < now_ms
             transaction = tx_builder.transfer(
                 self.terms,
                 account=self.account,
@@ -273,11 +277,14 @@ class Wallet(
                 amount=amount,
                 asset=asset,
                 id=id_from(id),
-                now_ms=self._time_ms(),
+                now_ms=now_ms,
                 valid_for_ms=milliseconds(valid_for_s),
-                settle_by_ms=settle_by_ms,
+                settle_by_ms=0 if is_late else settle_by_ms,
                 payload_root=payload_root,
             )
+        if is_late:
+            original = structs.replace(transaction, settle_by_ms=settle_by_ms)
+            return await self._retry_after_deadline(original, "settle_by is in the past", timeout_s)
         return await self._sign_and_send(transaction, id is not None, wait, timeout_s, keep)
 
     async def issue(

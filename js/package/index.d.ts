@@ -90,9 +90,12 @@ export class Network {
   pay(payee: string, amount: string, asset: string, options: HoldOptions & { validForMs?: number }): Promise<FinalOutcome | Interim>;
   /** `id` is the idempotency key. A string in place of the options is the id. */
   pay(payee: string, amount: string, asset: string, options?: string | { id?: string | null; validForMs?: number }): Promise<FinalOutcome>;
-  /** A request for manual capture requires `mayWait`, and is an `Interim` until it is captured. */
-  payRequest(text: string, amount: string | null, options: HoldOptions): Promise<FinalOutcome | Interim>;
-  payRequest(text: string, amount?: string | null, options?: string | { id?: string | null }): Promise<FinalOutcome>;
+  /**
+   * A request for manual capture requires `mayWait`, and is an `Interim` until it is captured. After
+   * a void or a cancellation, the call returns that rejection unless you pass `again`.
+   */
+  payRequest(text: string, amount: string | null, options: HoldOptions & { again?: boolean }): Promise<FinalOutcome | Interim>;
+  payRequest(text: string, amount?: string | null, options?: string | { id?: string | null; again?: boolean }): Promise<FinalOutcome>;
   /** The current outcome of a payment, named by an earlier outcome or by its id; null if the id is unused. */
   outcomeOf(payment: Outcome | Interim | string): Promise<FinalOutcome | Interim | null>;
   /** Waits for the final outcome. Throws `OutcomeUnknown` after `timeoutMs`. */

@@ -32,6 +32,8 @@ const ATTEMPTS_MAX = 1_000;
 const PRIORITY_NORMAL = 0n;
 /** The value for cancelling, in both a `Decide` and a `Resolve`. */
 const CANCEL = 3n;
+/** The reasons with which the payee or the payer ends a pending payment on purpose. */
+const WITHDRAWN = ["VOIDED", "CANCELLED"];
 const ZERO = new Uint8Array(32);
 
 export { OutcomeUnknown };
@@ -79,11 +81,12 @@ export class Network {
 
   /**
    * Pays a payment request at most once, however often it is called. After a rejection, the next
-   * call tries again. Pass `amount` only if the request has no fixed amount. A request for manual
-   * capture requires `mayWait`, because its outcome is HELD with the reason AWAITING_CAPTURE.
+   * call tries again, but after a void or a cancellation only with `again`. Pass `amount` only if
+   * the request has no fixed amount. A request for manual capture requires `mayWait`, because its
+   * outcome is HELD with the reason AWAITING_CAPTURE.
    */
   async payRequest(text, amount = null, options = {}) {
-    const { id, mayWait } = paymentOptions(options, { mayWait: false });
+    const { id, mayWait, again } = paymentOptions(options, { mayWait: false, again: false });
     const asked = uncheckedRequest(text, this.network);
     const minor = amount === null ? asked.amountMinor : minorOf(this.network, amount, asked.asset);
     if (minor === 0n) throw new Refused("BAD_FIELD", "the request has no fixed amount; pass the amount to pay");
@@ -91,9 +94,9 @@ export class Network {
     if (asked.capture === "manual" && !mayWait) {
       throw new Refused("BAD_FIELD", "the payee captures this payment later, so its outcome is not final; pass { mayWait: true }");
     }
-    if (asked.several) return underId(id, (named) => this.#payRequest(asked, minor, named, mayWait));
+    if (asked.several) return underId(id, (named) => this.#payRequest(asked, minor, named, { mayWait, again }));
     if (id !== null) throw new Refused("BAD_FIELD", "do not pass an id for a single-use request; it is paid at most once");
-    return this.#payRequest(asked, minor, new Uint8Array(), mayWait);
+    return this.#payRequest(asked, minor, new Uint8Array(), { mayWait, again });
   }
 
   /**
@@ -166,15 +169,19 @@ export class Network {
     return (await isPayeesSplit(asked, this.nodes, this.needed)) ? null : notPayeesSplit();
   }
 
-  async #payRequest(asked, minor, named, mayWait) {
+  async #payRequest(asked, minor, named, { mayWait, again }) {
     const refusal = await this.#distrust(asked);
+    let withdrawn = null; // the latest attempt, once one was voided or cancelled
     for (let number = 0; number < ATTEMPTS_MAX; number++) {
       const id = attemptId(asked, this.account, number, named);
       // The request may have been paid while its credential was valid, so look it up anyway. A
       // payer who was only told to ask for a new request would pay twice.
-      const outcome = refusal === null ? await this.#attempt(asked, minor, id, mayWait) : await this.#servers.lookUp(id, { forEver: true });
+      const maySend = refusal === null && withdrawn === null;
+      const outcome = maySend ? await this.#attempt(asked, minor, id, mayWait) : await this.#servers.lookUp(id, { forEver: true });
+      if (outcome === null && withdrawn !== null) return withdrawn;
       if (outcome === null) throw refusal;
       const failedBefore = outcome.before && outcome.final && outcome.status !== "SETTLED";
+      if (failedBefore && !again && (withdrawn !== null || WITHDRAWN.includes(outcome.reason))) withdrawn = outcome;
       if (failedBefore) continue;
       if (!paysRequest(outcome, asked)) throw idTaken(outcome);
       return finalUnless(mayWait, outcome);

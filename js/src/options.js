@@ -20,8 +20,7 @@ export function paymentOptions(given, defaults) {
     const known = Object.keys(options).join(", ");
     throw new Refused("BAD_FIELD", `unknown option "${unknown}"; the options are ${known}`);
   }
-  if (typeof options.mayWait !== "boolean") {
-    throw new Refused("BAD_FIELD", "mayWait must be true or false");
-  }
+  const notBoolean = Object.keys(defaults).find((name) => defaults[name] === false && typeof options[name] !== "boolean");
+  if (notBoolean !== undefined) throw new Refused("BAD_FIELD", `${notBoolean} must be true or false`);
   return options;
 }

@@ -10,7 +10,7 @@ import pytest
 import typer
 from typer.testing import CliRunner
 
-from tallystick import RestrictionFlag, Settled
+from tallystick import RestrictionFlag, Settled, verify_receipt
 from tallystick.cli import people_app, rules_app
 from tallystick.errors import NotFound
 from tallystick.network.wire.reason_codes import RejectReason
@@ -81,14 +81,70 @@ def test_a_repeated_void_of_a_request_returns_the_first_result(net: RunningNetwo
         request = str(shop.request("20.00", "USD", "order 1", capture="manual", badge=badge))
         with pytest.raises(NotFound):
             shop.void(request)
-        voids = []
-        for _ in range(2):
-            assert payer.pay_request(request).is_authorized
-            first, again = shop.void(request), shop.void(request)
-            assert (first, first.settled_before, again.settled_before) == (again, False, True)
-            assert payer.balance().reserved["USD"] == 0
-            voids.append(first)
-        assert voids[0] != voids[1]
+        assert payer.pay_request(request).reserved
+        first = shop.void(request)
+        assert (bool(first), first.paid, first.action) == (True, False, "void")
+        assert str(first).startswith("voided: ")
+        verdict = verify_receipt(first.receipt, net.file.genesis)
+        assert (bool(verdict), verdict.paid, verdict.reserved) == (True, False, False)
+        retry = payer.pay_request(request)
+        assert (reason_of(retry), retry.reserved) == (RejectReason.VOIDED, False)
+        assert "again=True" in retry.advice
+        assert payer.balance().reserved["USD"] == 0
+
+        second = payer.pay_request(request, again=True)
+        repeated = shop.void(request)
+        assert (repeated, first.settled_before, repeated.settled_before) == (first, False, True)
+        assert payer.balance().reserved["USD"] == 20
+        assert shop.void(second)
+        assert payer.balance().reserved["USD"] == 0
+
+
+def test_cancelled_request_voids_its_authorization_and_makes_later_payments_too_late(
+    net: RunningNetwork,
+) -> None:
+    with customer(net) as payer, customer(net, "bank-b") as shop:
+        with net.blocking_wallet("bank-b") as bank:
+            badge = bank.sign_badge(shop.account, "Shop")
+        manual = shop.request("20.00", "USD", "order 2", capture="manual", badge=badge)
+        assert payer.pay_request(manual).reserved
+        assert shop.cancel_request(manual).state == "cancelled"
+        assert reason_of(payer.pay_request(manual)) is RejectReason.VOIDED
+        assert payer.pay_request(manual, again=True).reserved
+        status = shop.cancel_request(manual)
+        assert (status.state, len(status.authorizations)) == ("cancelled", 1)
+
+        late, early = (shop.request("5.00", "USD", "order 3", badge=badge) for _ in range(2))
+        assert payer.pay_request(early).paid
+        status = shop.cancel_request(early)
+        assert (status.state, status.cancelled) == ("paid", True)
+        assert not shop.cancel_request(late)
+        assert payer.pay_request(late).paid
+        status = shop.request_status(late)
+        assert (status.state, status.paid, status.paid_by) == ("cancelled", 0, None)
+        assert status.payments[0].verdict == "too late"
+        assert shop.refund(status.payments[0].entry).paid
+
+
+def test_commands_report_a_void_and_a_cancelled_request(
+    net: RunningNetwork, tmp_path: Path
+) -> None:
+    shop, payer = (("--as", bank, "--network", net.folder) for bank in ("bank-b", "bank-a"))
+    net.fund(net.account("bank-a"), "7.00")
+    request = run(
+        "request", "7.00", "USD", "--for", "order 4", "--capture", "manual", *shop
+    ).strip()
+    assert "reserved   yes" in run("pay", request, *payer, code=3)
+    void = json.loads(run("void", request, *shop, "--json"))
+    run("receipt", "show", void["account"], void["id"], "-o", tmp_path / "void.json", *shop)
+    verified = run("receipt", "verify", tmp_path / "void.json", "--genesis", net.genesis_file)
+    assert "voided. This receipt does not prove a payment" in verified
+    assert "paid       no" in verified
+    assert "--again" in run("pay", request, *payer, code=1)
+    assert "reserved   yes" in run("pay", request, "--again", *payer, code=3)
+    status = json.loads(run("request-cancel", request, *shop, "--json"))
+    assert (status["state"], status["authorizations"]) == ("cancelled", [])
+    assert "cancelled" in run("request-status", request, *shop, code=1)
 
 
 def test_a_declined_refund_is_retried_and_paid_once(net: RunningNetwork) -> None:

@@ -99,6 +99,8 @@ def net(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
         with network.blocking_wallet("central-bank") as governor:
             with pytest.raises(NotSent, match="level 5, but the network is at level 1"):
                 governor.redeem("1.00", "USD")
+            with pytest.raises(NotSent, match="Manual capture requires protocol level 5"):
+                governor.request("1.00", "USD", "too early", capture="manual")
             network.raise_level(5)
             assert governor.change(POLICY)
         network.start_books()
@@ -310,9 +312,11 @@ async def test_a_deal_settles_once_and_explains_why_it_does_not(net: RunningNetw
         assert isinstance(await guide["confirm"](buyer, deal, text), Settled)
         assert await seller.wait_for_outcome(side, timeout_s=20)
         later = Deal(deal.name, deal.legs, until + timedelta(days=3))
-        assert (await seller.commit(later)).settled_before
+        with pytest.raises(NotSent, match=r"DEAL_SETTLED.*the deadline is"):
+            await seller.commit(later)
+        assert (await seller.commit(deal)).settled_before
         assert await buyer.deal_status(deal)
-        assert reason(await seller.cancel_deal(deal)) == "NOT_PENDING"
+        assert reason(await seller.cancel_deal(deal, again=True)) == "NOT_PENDING"
         with pytest.raises(NotSent, match="DEAL_SETTLED"):
             await buyer.commit(wrong)
         for wallet, moved in ((seller, 998_500), (buyer, 1_500)):

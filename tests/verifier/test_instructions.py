@@ -86,5 +86,16 @@ def test_manual_capture_and_splits_are_paid_once(app: Path) -> None:
             assert cancelled["code"] == "NOT_CANCELLABLE"
             shop.capture(python.pay_request(manual), "95.00", id="parcel-1")
             (captured,) = calls(("payRequest", manual, None, WAITS))
-            assert (captured["status"], captured["amount"]) == ("SETTLED", "120.00")
-            assert captured["moved"] == captured["paid"][0]["amount"] == "95.00"
+            assert (captured["status"], captured["authorized"]) == ("SETTLED", "120.00")
+            assert (
+                captured["amount"] == captured["moved"] == captured["paid"][0]["amount"] == "95.00"
+            )
+
+            withdrawn = str(shop.request("30.00", "USD", "order-3", capture="manual"))
+            pay = "payRequest", withdrawn, None, WAITS
+            assert calls(pay)[0]["reserved"]
+            assert shop.void(python.pay_request(withdrawn))
+            retry, anew, latest = calls(pay, (*pay[:3], WAITS | {"again": True}), pay)
+            assert (retry["reason"], retry["reserved"], retry["before"]) == ("VOIDED", False, True)
+            assert (anew["reserved"], anew["before"]) == (True, False)
+            assert (latest["place"], latest["before"]) == (anew["place"], True)

@@ -28,7 +28,14 @@ from tallystick.wallet.core.authorization import (
     satisfies,
 )
 from tallystick.wallet.core.instruction_builder import PendingKey
-from tallystick.wallet.core.outcomes import Outcome, Proven, Reference, Settled, instruction_in
+from tallystick.wallet.core.outcomes import (
+    Outcome,
+    Proven,
+    Reference,
+    Settled,
+    before,
+    instruction_in,
+)
 from tallystick.wallet.core.payment_request import PaymentRequest
 from tallystick.wallet.errors import NotFound, NotSent, WalletError, own_errors
 from tallystick.wallet.history.pending_instructions import PendingInstructions
@@ -88,15 +95,18 @@ class AuthorizationsMixin(InstructionsMixin):
         await self._require_instructions("An authorization")
         await self._know(asset)
         payee, now_ms = account_from(creditor), self._time_ms()
+        until_ms = build.deadline_ms(until, now_ms)
         draft = build.instruction(
             self.terms,
             [Leg(self.account, payee, asset, self.terms.minor(amount, asset))],
             account=self.account,
             id=id_from(id),
             now_ms=now_ms,
-            settle_by_ms=build.deadline_ms(until, now_ms),
+            settle_by_ms=max(until_ms, now_ms + 1),
             capturer=payee if capturer is None else account_from(capturer),
         )
+        if until_ms <= now_ms:
+            return await self._retry_after_deadline(draft, build.BAD_DEADLINE, timeout_s)
         return await self._send_instruction(draft, id is not None, timeout_s)
 
     async def capture(
@@ -158,8 +168,9 @@ class AuthorizationsMixin(InstructionsMixin):
     ) -> Outcome:
         """End an authorization without taking anything. The reserved funds return to the payer.
 
-        If you repeat the call, from any machine, it returns the first result. If you pass a payment
-        request without an `id` and it has been authorized again, the new authorization is voided.
+        If you repeat the call, from any machine, it returns the first result with `settled_before`
+        set. That also holds for a payment request that has been authorized again since. To void the
+        new authorization, pass it from `authorizations`, or pass a new `id`.
 
         Args:
             authorization: The authorization, as for `capture`.
@@ -214,32 +225,22 @@ class AuthorizationsMixin(InstructionsMixin):
         return self._authorizations_in(found, asked)
 
     async def _void_request(self, request: PaymentRequest, timeout_s: float | None) -> Outcome:
-        """Void a request's authorization, or return the outcome of its latest void.
+        """Void a request's authorization, or return the outcome of its earlier void.
 
         An ended authorization is no longer listed, so the void's id is derived from the request.
         """
-        pending: PendingKey | None = None
-        try:
-            pending = await self._key_for_request(request, None, timeout_s)
-        except NotFound as error:
-            missing = error
-        last: tuple[PendingKey, PaymentId] | None = None
+        earlier: Outcome | None = None
+        self.used_ids.expire_cached_height()
         for number in range(ATTEMPTS_MAX):
             id_ = build.void_id(request.commitment, number)
             used = await self.used_ids.outcome_ever(self.account, id_, timeout_s)
             if not isinstance(used, Proven):
                 break
-            if voided := await self._key_of_resolve(used, request):
-                if pending is not None and voided.digest == pending.digest:
-                    break
-                last = voided, id_
-        else:
-            detail = f"this request was voided {ATTEMPTS_MAX} times; pass an id"
-            raise NotSent(RejectReason.BAD_FIELD, detail)
-        if pending is None:
-            if last is None:
-                raise missing
-            pending, id_ = last
+            earlier = used
+        if earlier is not None:
+            return before(earlier)
+        # The id also finds a concurrent void, which has removed the authorization from the list.
+        pending = await self._key_for_request(request, id_, timeout_s)
         return await self._resolve_pending(pending, ResolveAction.VOID, id_, timeout_s)
 
     def _authorizations_in(
@@ -306,7 +307,7 @@ class AuthorizationsMixin(InstructionsMixin):
             raise NotFound(
                 "This payment request has no open authorization.",
                 hint="The payer has not authorized it yet, or the authorization was voided or has "
-                "expired. Ask the payer to pay the request again, or send a new one.",
+                "expired. After a void, send the payer a new request.",
             )
         return pending_key_in(still_open[0].outcome)
 

@@ -8,6 +8,7 @@ id is used only after the previous attempt has provably ended without settling. 
 refuses a second settlement under one name until the deal's deadline.
 """
 
+from collections.abc import Sequence
 from typing import Final
 
 from tallystick.network.wire.ids import AccountId
@@ -16,7 +17,7 @@ from tallystick.network.wire.transactions.instructions import ResolveAction
 from tallystick.wallet._api.instructions import ATTEMPTS_MAX, InstructionsMixin
 from tallystick.wallet.core import instruction_builder as build
 from tallystick.wallet.core.advice import advice_for
-from tallystick.wallet.core.deal import Deal, attempt_id, deal_of, wire_legs
+from tallystick.wallet.core.deal import Deal, attempt_id, cancellation_id, deal_of, wire_legs
 from tallystick.wallet.core.deal_status import (
     DealStatus,
     PendingDeal,
@@ -29,6 +30,7 @@ from tallystick.wallet.core.outcomes import (
     Expired,
     Interim,
     Outcome,
+    Proven,
     ReceiptOutcome,
     Rejected,
     Settled,
@@ -59,9 +61,10 @@ class DealsMixin(InstructionsMixin):
         The first side to commit has its legs reserved. When the other side commits the same terms,
         all legs settle in one block. Every party can see all legs.
 
-        The deal's name is the idempotency key. Repeating the call, from any machine and at any
-        time, returns the state of the earlier commitment. If that was rejected, for example for
-        insufficient funds, the call makes a new attempt.
+        The deal's name is the idempotency key. Repeating the call with the same terms, from any
+        machine and at any time, returns the state of the earlier commitment. If that was rejected,
+        for example for insufficient funds, the call makes a new attempt. The deadline is one of the
+        terms, so a retry must not compute a new one.
 
         Args:
             deal: The terms, or their text. Check them first if the counterparty wrote them.
@@ -90,10 +93,10 @@ class DealsMixin(InstructionsMixin):
         # The validity period starts before the lookup; see `submission.used_ids`.
         now_ms = self._time_ms()
         # Until the deadline, the ledger itself refuses a second commitment or settlement.
-        first, last = await self._attempts(terms, timeout_s, terms.settle_by_ms <= now_ms)
-        for number in range(first, ATTEMPTS_MAX + 1):
-            if last is not None and self._is_conclusive(terms, last, again, now_ms):
-                return before(last)
+        attempts = await self._attempts(terms, timeout_s, terms.settle_by_ms <= now_ms)
+        for number in range(len(attempts), ATTEMPTS_MAX + 1):
+            if (earlier := self._earlier_commitment(terms, attempts, again, now_ms)) is not None:
+                return before(earlier)
             if number == ATTEMPTS_MAX:
                 break
             if terms.settle_by_ms <= now_ms:
@@ -102,17 +105,21 @@ class DealsMixin(InstructionsMixin):
             outcome = await self._commit_once(terms, number, now_ms, timeout_s)
             if not (isinstance(outcome, Rejected | Expired) and ended_before(outcome)):
                 return outcome
-            last = outcome
+            attempts.append(outcome)
         detail = f"{ATTEMPTS_MAX} attempts to commit this deal have failed; give it a new name"
         raise NotSent(RejectReason.BAD_FIELD, detail)
 
-    async def cancel_deal(self, deal: Deal | str, *, timeout_s: float | None = None) -> Outcome:
+    async def cancel_deal(
+        self, deal: Deal | str, *, again: bool = False, timeout_s: float | None = None
+    ) -> Outcome:
         """Withdraw this account's commitment to a deal, and free its reserved legs.
 
-        This is possible until the counterparty commits. Repeating the call is harmless.
+        This is possible until the counterparty commits. Repeating the call with the same terms
+        returns the first result with `settled_before` set, and leaves a later commitment in place.
 
         Args:
             deal: The terms, or their text. Only the name and the two payers must match.
+            again: Cancel the current commitment even though these terms were cancelled earlier.
             timeout_s: The maximum time to wait, in seconds. By default the call waits until the
                 transaction is final or has provably expired.
 
@@ -131,7 +138,20 @@ class DealsMixin(InstructionsMixin):
             Unreachable: No node could be reached, or no server can tell whether this account is
                 committed. Nothing was sent, so the deal may still settle.
         """
-        _, last = await self._attempts(await self._deal_from(deal), timeout_s, complete=True)
+        terms = await self._deal_from(deal)
+        self.used_ids.expire_cached_height()
+        attempts = await self._attempts(terms, timeout_s, complete=True)
+        last, id_ = _last_of(attempts), None
+        if not again:
+            own_id = cancellation_id(terms, self.terms)
+            earlier = await self.used_ids.outcome_ever(self.account, own_id, timeout_s)
+            if isinstance(earlier, Proven):
+                return before(earlier)
+            same = self._with_same_terms(terms, attempts)
+            last = _last_of([side for side in same if _is_cancelled(side)] or attempts)
+            if not (_is_cancelled(last) or (isinstance(last, Interim) and last in same)):
+                # No cancelled side will have these terms, so only this id reveals a retry.
+                id_ = own_id
         _check_explained(last)
         signed = None if last is None else instruction_in(last)
         if last is None or signed is None:
@@ -140,7 +160,7 @@ class DealsMixin(InstructionsMixin):
                 hint="If a commitment is still in flight, wait for its outcome and cancel again.",
             )
         pending = build.pending_key_of(signed, last.reference.digest)
-        return await self._resolve_pending(pending, ResolveAction.CANCEL, None, timeout_s)
+        return await self._resolve_pending(pending, ResolveAction.CANCEL, id_, timeout_s)
 
     async def deal_status(self, deal: Deal | str, *, timeout_s: float | None = None) -> DealStatus:
         """Return the state of a deal, and how its terms differ from the committed ones.
@@ -163,7 +183,7 @@ class DealsMixin(InstructionsMixin):
             Unreachable: Too few servers responded, or none has the account's history.
         """
         terms = await self._deal_from(deal)
-        _, own = await self._attempts(terms, timeout_s, complete=True)
+        own = _last_of(await self._attempts(terms, timeout_s, complete=True))
         if isinstance(own, Settled | Interim):
             # An interim receipt does not show how late it is, so only the ledger reports expiry.
             return status_of(terms, own, None, 0, self.terms)
@@ -174,7 +194,7 @@ class DealsMixin(InstructionsMixin):
             if {signed.account, signed.counterparty} == set(terms.payers)
         }
         # Another process may have committed since the first lookup.
-        _, own = await self._attempts(terms, timeout_s, complete=True)
+        own = _last_of(await self._attempts(terms, timeout_s, complete=True))
         own = sides.pop(self.account, own)
         _check_explained(own)
         return status_of(terms, own, next(iter(sides.values()), None), found.time_ms, self.terms)
@@ -220,25 +240,26 @@ class DealsMixin(InstructionsMixin):
 
     async def _attempts(
         self, deal: Deal, timeout_s: float | None, complete: bool = False
-    ) -> tuple[int, ReceiptOutcome | None]:
-        """Return how often this account has tried to commit a deal, and the last outcome.
+    ) -> list[ReceiptOutcome]:
+        """Return the outcomes of this account's attempts to commit a deal, oldest first.
 
         With `complete`, raise `Unreachable` if no server can rule out a further attempt.
         """
-        last: ReceiptOutcome | None = None
+        attempts: list[ReceiptOutcome] = []
         for number in range(ATTEMPTS_MAX):
             id_ = attempt_id(deal, number)
             found = await self.used_ids.outcome_ever(self.account, id_, timeout_s)
             if isinstance(found, NoOutcome):
-                if complete and not (found.ever or self._is_recent(last)):
+                if complete and not (found.ever or self._is_recent(_last_of(attempts))):
                     message = "No reachable server can tell whether this deal was committed"
                     raise Unreachable(message, hint=HISTORY_UNAVAILABLE_HINT)
-                return number, last
+                break
             # The responding node may not have seen the final outcome yet.
             last = await self._latest(found.reference) if isinstance(found, Interim) else found
+            attempts.append(last)
             if isinstance(last, Settled | Interim):
-                return number + 1, last
-        return ATTEMPTS_MAX, last
+                break
+        return attempts
 
     def _is_recent(self, attempt: ReceiptOutcome | None) -> bool:
         """Return whether even pruned nodes still know every id that was used after an attempt."""
@@ -247,26 +268,38 @@ class DealsMixin(InstructionsMixin):
         age_ms = self._time_ms() - attempt.receipt.block.header.time_ms
         return age_ms < self.terms.max_validity_ms
 
-    def _is_conclusive(self, deal: Deal, last: ReceiptOutcome, again: bool, now_ms: int) -> bool:
-        """Return whether an earlier attempt is the result of committing `deal` now.
+    def _with_same_terms(
+        self, deal: Deal, attempts: Sequence[ReceiptOutcome]
+    ) -> list[ReceiptOutcome]:
+        return [side for side in attempts if not differences_from(deal, side, self.terms)]
 
-        Raises `NotSent` if that attempt is pending or has settled with other terms.
+    def _earlier_commitment(
+        self, deal: Deal, attempts: Sequence[ReceiptOutcome], again: bool, now_ms: int
+    ) -> ReceiptOutcome | None:
+        """Return the attempt that answers a call to commit `deal`, or None to make a new one.
+
+        Raises `NotSent` if other terms are pending or have settled, unless these terms had ended.
         """
-        differences = differences_from(deal, last, self.terms)
-        if isinstance(last, Settled):
-            signed = instruction_in(last)
-            if signed is not None and signed.legs == wire_legs(deal, self.terms):
-                return True
+        same, last = self._with_same_terms(deal, attempts), _last_of(attempts)
+        is_late = deal.settle_by_ms <= now_ms
+        if is_late:
+            _check_explained(last)
+        if same and (is_late or (not again and any(map(is_withdrawn, same)))):
+            _check_explained(same[-1])
+            return same[-1]
+        if isinstance(last, Settled | Interim):
+            self._check_same_terms(deal, last)
+            return last
+        return None
+
+    def _check_same_terms(self, deal: Deal, side: Settled | Interim) -> None:
+        """Raise `NotSent` if a side has settled or is pending with other terms than `deal`."""
+        differences = differences_from(deal, side, self.terms)
+        if not differences:
+            return
+        reason, state = RejectReason.ALREADY_COMMITTED, "is already committed"
+        if isinstance(side, Settled):
             reason, state = RejectReason.DEAL_SETTLED, "has already settled"
-        elif isinstance(last, Interim):
-            if not differences:
-                return True
-            reason, state = RejectReason.ALREADY_COMMITTED, "is already committed"
-        else:
-            if deal.settle_by_ms <= now_ms:
-                _check_explained(last)
-            is_over = deal.settle_by_ms <= now_ms or (is_withdrawn(last) and not again)
-            return is_over and not differences
         detail = (
             f"a deal with this name {state} with other terms (theirs): {'; '.join(differences)}"
         )
@@ -291,10 +324,18 @@ class DealsMixin(InstructionsMixin):
         if isinstance(outcome, Rejected) and outcome.reason is RejectReason.ID_TAKEN:
             message = "Another process has committed other terms for this deal at the same time."
             raise OutcomeUnknown(message, outcome.reference, hint="Check the deal's status.")
-        if isinstance(outcome, Interim):
-            self._is_conclusive(deal, outcome, False, now_ms)
+        if isinstance(outcome, Settled | Interim):
+            self._check_same_terms(deal, outcome)
         _check_explained(outcome)
         return outcome
+
+
+def _last_of(attempts: Sequence[ReceiptOutcome]) -> ReceiptOutcome | None:
+    return attempts[-1] if attempts else None
+
+
+def _is_cancelled(side: ReceiptOutcome | None) -> bool:
+    return isinstance(side, Rejected) and side.reason is RejectReason.CANCELLED
 
 
 def _check_explained(attempt: Outcome | None) -> None:

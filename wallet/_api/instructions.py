@@ -15,10 +15,10 @@ from typing import Final
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.ids import AccountId, BodyId, PaymentId, TxDigest
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.network.wire.transactions import Instruction, Leg, all_parties
+from tallystick.network.wire.transactions import Instruction, Leg, Transaction, all_parties
 from tallystick.network.wire.transactions.instructions import InstructionOption, ResolveAction
 from tallystick.wallet._api.governance import GovernanceMixin
-from tallystick.wallet.argument_checks import id_from, milliseconds
+from tallystick.wallet.argument_checks import id_from, is_new, milliseconds
 from tallystick.wallet.core import instruction_builder as build
 from tallystick.wallet.core.held_error import Held
 from tallystick.wallet.core.instruction_builder import PendingKey, Split
@@ -49,6 +49,13 @@ ATTEMPTS_MAX: Final = 1_000
 """Maximum attempts to commit one deal or to end one instruction. Each looks up the earlier ones."""
 LOOKUPS_MAX: Final = 16
 """Maximum number of receipts to fetch concurrently."""
+
+_TEMPORARY_REASONS: Final = (
+    RejectReason.DECLINED,
+    RejectReason.BUSINESS_DAY_CLOSED,
+    RejectReason.BLOCKED_BY_QUEUE,
+)
+"""Rejections of a capture or a release that a later attempt can overcome."""
 
 
 class InstructionsMixin(GovernanceMixin):
@@ -150,6 +157,7 @@ class InstructionsMixin(GovernanceMixin):
         """Send an instruction in which the wallet's account pays every leg."""
         await self._know(asset)
         shares, now_ms = build.shares_of(self.terms, split, asset), self._time_ms()
+        until_ms = None if review_until is None else build.deadline_ms(review_until, now_ms)
         draft = build.instruction(
             self.terms,
             [Leg(self.account, each.account, asset, each.amount_minor) for each in shares],
@@ -157,11 +165,32 @@ class InstructionsMixin(GovernanceMixin):
             id=id_from(id_),
             now_ms=now_ms,
             valid_for_ms=milliseconds(valid_for_s),
-            settle_by_ms=0 if review_until is None else build.deadline_ms(review_until, now_ms),
+            settle_by_ms=0 if until_ms is None else max(until_ms, now_ms + 1),
             options=0 if review_until is None else InstructionOption.MAY_HOLD,
             payload_root=payload_root,
         )
+        if until_ms is not None and until_ms <= now_ms:
+            return await self._retry_after_deadline(draft, build.BAD_DEADLINE, timeout_s)
         return await self._send_instruction(draft, id_ is not None, timeout_s, wait, keep)
+
+    async def _retry_after_deadline(
+        self, draft: Transaction, refusal: str, timeout_s: float | None
+    ) -> Outcome:
+        """Return the earlier outcome of a payment whose deadline has passed, and send nothing.
+
+        A caller who was only told that the deadline is invalid would pay again. Raises `NotSent`
+        with the message `refusal` if this payment was never made.
+        """
+        self.used_ids.expire_cached_height()
+        try:
+            first = (
+                None if is_new(draft.id) else await self._earlier.before_signing(draft, timeout_s)
+            )
+        except Held as held:
+            return held.outcome
+        if first is None:
+            raise NotSent(RejectReason.BAD_FIELD, refusal)
+        return first
 
     async def _send_instruction(
         self,
@@ -193,7 +222,7 @@ class InstructionsMixin(GovernanceMixin):
         """End a pending instruction, and return the outcome of the transaction that does so.
 
         Without `id_`, the id is derived from the arguments, so a repeated call returns the first
-        result. Only a declined attempt is followed by a new one: other rejections are permanent.
+        result. Only a rejection that left the instruction pending is followed by a new attempt.
         """
         amount_minor = amount_minor or pending.amount_minor
         for attempt in range(ATTEMPTS_MAX):
@@ -284,5 +313,5 @@ def _was_declined_before(outcome: Outcome) -> bool:
     return (
         isinstance(outcome, Rejected)
         and outcome.rejected_before
-        and outcome.reason is RejectReason.DECLINED
+        and outcome.reason in _TEMPORARY_REASONS
     )

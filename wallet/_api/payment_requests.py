@@ -94,7 +94,8 @@ class PaymentRequestsMixin(AuthorizationsMixin):
 
         The request is created locally and is not sent to the network. If the asset was added after
         the network was created, call `learn_assets` first. `BlockingWallet` does that
-        automatically.
+        automatically. It also refuses manual capture and splits below protocol level 5, which this
+        method cannot check offline.
 
         Args:
             amount: The amount, or None to let the payer choose.
@@ -287,12 +288,14 @@ class PaymentRequestsMixin(AuthorizationsMixin):
         timeout_s: float | None = None,
         may_wait: bool = False,
         review_until: datetime | timedelta | None = None,
+        again: bool = False,
     ) -> "Outcome":
         """Verify a payment request and pay it. The request is paid at most once, even if the call
         is repeated later or from another process.
 
         If the payment is rejected, calling this method again makes a new attempt. The same applies
-        after an authorization was voided or has expired.
+        after it has expired. If the payee voided it or the payer cancelled it, the call returns
+        that rejection and reserves nothing, unless you pass `again`.
 
         Args:
             request: The payment request, or its text.
@@ -305,11 +308,13 @@ class PaymentRequestsMixin(AuthorizationsMixin):
             may_wait: Allow a hold for manual review, as in `pay`. A hold for manual review never
                 lasts beyond the payment request's expiry.
             review_until: Allow a hold for manual review until this time, as in `pay`.
+            again: Pay even though an earlier payment was voided or cancelled. Pass it only when the
+                customer decides to pay anew, and not in an automatic retry.
 
         Returns:
             The outcome, as for `pay`. `Settled.settled_before` is True if an earlier call paid the
             request. For a request with manual capture, success is an `Interim` outcome with
-            `is_authorized` set.
+            `reserved` and `is_authorized` set.
 
         Raises:
             NotSent: The request is invalid or has expired, or an argument is invalid. Nothing was
@@ -326,7 +331,14 @@ class PaymentRequestsMixin(AuthorizationsMixin):
         may_wait = may_wait or review_until is not None or asked.capture == "manual"
         try:
             return await pay_request(
-                cast("PayingWallet", self), asked, amount, id, timeout_s, may_wait, review_until
+                cast("PayingWallet", self),
+                asked,
+                amount,
+                id,
+                timeout_s,
+                may_wait,
+                review_until,
+                again,
             )
         except OutcomeUnknown as unknown:
             if not may_wait:
@@ -409,7 +421,7 @@ class PaymentRequestsMixin(AuthorizationsMixin):
         timeout_s: float | None = None,
     ) -> "RequestStatus":
         """Return the state of a payment request: open, authorized, processing, paid, refunding,
-        refunded or expired.
+        refunded, cancelled or expired.
 
         The state is derived from the ledger alone. Every process of your application therefore sees
         the same state, even after its database is restored from a backup.
@@ -431,15 +443,7 @@ class PaymentRequestsMixin(AuthorizationsMixin):
         """
         from tallystick.wallet.payment_requests.status import Authorizations, request_status
 
-        self._check_open()
-        found = PaymentRequest.read(request) if isinstance(request, str) else request
-        if found.chain != self.terms.chain:
-            raise NotSent(RejectReason.WRONG_CHAIN, "the request is for another network")
-        if found.payee != self.account:
-            detail = (
-                f"the request belongs to account {found.payee.hex()}; use a wallet of that account"
-            )
-            raise NotSent(RejectReason.BAD_FIELD, detail)
+        found = self._own_request(request)
         wallet, receipts = cast("PayingWallet", self), receipts or found.form > 1
         if found.capture != "manual":
             return await request_status(wallet, self.expect(found), receipts, timeout_s)
@@ -447,6 +451,59 @@ class PaymentRequestsMixin(AuthorizationsMixin):
         pending = await self._pending_instructions(found.commitment)
         authorized = Authorizations(tuple(self._authorizations_in(pending, found)), pending.time_ms)
         return await request_status(wallet, self.expect(found), receipts, timeout_s, authorized)
+
+    async def cancel_request(
+        self, request: PaymentRequest | str, *, timeout_s: float | None = None
+    ) -> "RequestStatus":
+        """Cancel one of this account's payment requests, and void its open authorizations.
+
+        The cancellation is recorded on the ledger, and repeating the call changes nothing. It does
+        not stop a payer who still has the request's text. A payment that settles after it has the
+        verdict `TOO_LATE` and does not pay the request, so refund that payment.
+
+        Args:
+            request: A request of this wallet's account, or its text.
+            timeout_s: The maximum time to wait for each transaction, in seconds.
+
+        Returns:
+            The request's status, with `cancelled` set. Its state is `paid` if a payment came first,
+            and `processing` while a payment is held for review.
+
+        Raises:
+            NotSent: The request belongs to another account or network.
+            NotAccepted: The validators refused the transaction, or the books service lags behind
+                the ledger. Repeat the call.
+            OutcomeUnknown: The cancellation may still take effect. Repeat the call.
+            Denied: The token is invalid or does not permit the transaction.
+            Unreachable: The books service or too many nodes do not respond. Repeat the call.
+        """
+        from tallystick.wallet.payment_requests.cancellation import record_cancellation
+
+        own = self._own_request(request)
+        receipt = await record_cancellation(cast("PayingWallet", self), own, timeout_s)
+        await self.books.catch_up(self.account, receipt.outcome.height)
+        for authorization in await self.authorizations(own) if own.capture == "manual" else ():
+            ordered = authorization.outcome.receipt.outcome
+            if (ordered.height, ordered.index) < (receipt.outcome.height, receipt.outcome.index):
+                await self.void(authorization, timeout_s=timeout_s)
+        return await self.request_status(own, timeout_s=timeout_s)
+
+    def _own_request(self, request: PaymentRequest | str) -> PaymentRequest:
+        """Parse a request. Raise `NotSent` unless it belongs to this account and network."""
+        self._check_open()
+        parsed = PaymentRequest.read(request) if isinstance(request, str) else request
+        if parsed.chain != self.terms.chain:
+            raise NotSent(RejectReason.WRONG_CHAIN, "the request is for another network")
+        if parsed.payee != self.account:
+            payee = parsed.payee.hex()
+            detail = f"the request belongs to account {payee}; use a wallet of that account"
+            raise NotSent(RejectReason.BAD_FIELD, detail)
+        return parsed
+
+    async def _check_payable(self, capture: str, split: Split | None) -> None:
+        """Raise `NotSent` if the network's protocol level is too low to pay such a request."""
+        if capture == "manual" or split is not None:
+            await self._require_instructions("Manual capture" if split is None else "A split")
 
     def sign_badge(
         self,

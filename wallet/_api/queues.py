@@ -15,13 +15,12 @@ from typing import Final, TypeAlias
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.ids import AccountId, BodyId, PaymentId, TxDigest
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.network.wire.transactions import Instruction, Leg, Priority
+from tallystick.network.wire.transactions import Leg, Priority
 from tallystick.network.wire.transactions.instructions import InstructionOption, ResolveAction
 from tallystick.network.wire.transactions.queues import QueueAction
 from tallystick.wallet._api.calendars import CalendarsMixin
 from tallystick.wallet.argument_checks import account_from, id_from, refusing
 from tallystick.wallet.core import instruction_builder, queue_builder
-from tallystick.wallet.core.held_error import Held
 from tallystick.wallet.core.instruction_builder import PendingKey, deadline_ms, pending_key_of
 from tallystick.wallet.core.outcomes import Interim, Outcome, Reference, instruction_in
 from tallystick.wallet.core.payment_queue import PaymentQueue, QueuedPayment, queue_in
@@ -119,7 +118,8 @@ class QueuesMixin(CalendarsMixin):
             payload_root=payload_root,
         )
         if latest_ms <= now_ms:
-            return await self._earlier_attempt(draft, timeout_s)
+            refusal = "the latest time has already passed; nothing was sent"
+            return await self._retry_after_deadline(draft, refusal, timeout_s)
         return await self._send_instruction(draft, id is not None, timeout_s, wait, keep)
 
     async def queue(self, asset: str, *, bank: int | None = None) -> PaymentQueue:
@@ -284,14 +284,3 @@ class QueuesMixin(CalendarsMixin):
             detail = "this is not a payment that can be queued; nothing was sent"
             raise NotSent(RejectReason.NOT_PENDING, detail)
         return pending_key_of(signed, found.reference.digest)
-
-    async def _earlier_attempt(self, draft: Instruction, timeout_s: float | None) -> Outcome:
-        """Return the outcome for a retry that comes after the payment's latest time."""
-        try:
-            first = await self._earlier.before_signing(draft, timeout_s)
-        except Held as held:
-            return held.outcome
-        if first is None:
-            detail = "the latest time has already passed; nothing was sent"
-            raise NotSent(RejectReason.BAD_FIELD, detail)
-        return first

@@ -76,6 +76,7 @@ def mount(app: typer.Typer) -> None:
     app.command("redeem")(instructions.redeem)
     app.command("request")(payment_requests.request)
     app.command("request-status")(request_status.request_status)
+    app.command("request-cancel")(request_status.request_cancel)
     app.command("refund")(payment_requests.refund)
     app.command("change")(governance.change)
     app.command("issue")(accounts.issue)

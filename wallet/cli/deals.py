@@ -146,11 +146,24 @@ def commit(
 
 @app.command()
 @grouped
-def cancel(deal: DealText, *, who: Payer, timeout: Timeout = TIMEOUT_S, json: Json = False) -> None:
-    """Withdraw your side of a deal before the counterparty commits."""
+def cancel(
+    deal: DealText,
+    *,
+    again: Annotated[
+        bool, typer.Option("--again", help="Cancel although these terms were cancelled earlier.")
+    ] = False,
+    who: Payer,
+    timeout: Timeout = TIMEOUT_S,
+    json: Json = False,
+) -> None:
+    """Withdraw your side of a deal before the counterparty commits.
+
+    Rerunning the command with the same terms shows the first result, and leaves a later commitment
+    in place unless you pass --again.
+    """
 
     async def call(wallet: "Wallet") -> "Outcome":
-        return await wallet.cancel_deal(_read(deal), timeout_s=timeout)
+        return await wallet.cancel_deal(_read(deal), again=again, timeout_s=timeout)
 
     send(who, call, json)
 

@@ -7,7 +7,7 @@ from typer.core import TyperGroup
 
 SECTIONS: Final[Mapping[str, tuple[str, ...]]] = {
     "Payers and apps": (
-        "pay", "request", "request-status", "refund", "watch", "account", "payees", "keys", "approval",
+        "pay", "request", "request-status", "request-cancel", "refund", "watch", "account", "payees", "keys", "approval",
     ),
     "Authorizations and deals": (
         "authorize", "capture", "void", "authorizations", "split", "deal",

@@ -132,7 +132,11 @@ def void(
     timeout: Timeout = TIMEOUT_S,
     json: Json = False,
 ) -> None:
-    """End an authorization and return its funds to the payer."""
+    """End an authorization and return its funds to the payer.
+
+    Rerunning the command shows the first result. If a request was authorized again since, pass the
+    new authorization from `authorizations`.
+    """
 
     async def call(wallet: "Wallet") -> "Outcome":
         return await wallet.void(text_of(authorization), id=id_ or None, timeout_s=timeout)

@@ -261,7 +261,9 @@ def _say(document: dict[str, Any], advice: str) -> None:
     if old and document.get("type") == "deal" and document["outcome"] == "rejected":
         typer.echo("hint:  Nothing was sent now. To commit again, pass --again.", err=True)
         return
-    if old and document.get("type") != "deal" and document.get("decides") not in _DERIVED_IDS:
+    has_derived_id = document.get("type") == "deal" or document.get("decides") in _DERIVED_IDS
+    is_withdrawn = bool(advice) and document.get("reason") in ("VOIDED", "CANCELLED")
+    if old and not (has_derived_id or is_withdrawn):
         typer.echo(f"hint:  {EARLIER_ATTEMPT_HINT}", err=True)
         return
     if advice:

@@ -76,6 +76,12 @@ def pay(
     yes: Annotated[
         bool, typer.Option("--yes", help="Pay a payment request without confirming the payee.")
     ] = False,
+    again: Annotated[
+        bool,
+        typer.Option(
+            "--again", help="Pay a request although its last payment was voided or cancelled."
+        ),
+    ] = False,
     who: Payer,
     timeout: Timeout = None,
     json: Json = False,
@@ -99,6 +105,8 @@ def pay(
       130 interrupted before anything was sent
     """
     review = None if review_days is None else timedelta(days=review_days)
+    if again and (job is not None or not _is_request(creditor, asset)):
+        raise typer.BadParameter("--again applies only to a payment request; use a new --id")
     if job is not None:
         if creditor or amount or asset or id_ or who.approvals or review:
             raise typer.BadParameter(
@@ -119,7 +127,7 @@ def pay(
                 "a payment request cannot be combined with ASSET, --keep, --valid-for, --wait or "
                 "--approvals"
             )
-        _pay_request(who, creditor, amount, id_, timeout, json, not yes, may_wait, review)
+        _pay_request(who, creditor, amount, id_, timeout, json, not yes, may_wait, review, again)
         return
     if not (creditor and amount and asset):
         raise typer.BadParameter("specify CREDITOR, AMOUNT and ASSET, or --file")
@@ -168,6 +176,7 @@ def _pay_request(
     ask: bool,
     may_wait: bool,
     review: timedelta | None,
+    again: bool,
 ) -> None:
     """Pay a payment request.
 
@@ -205,6 +214,7 @@ def _pay_request(
                 timeout_s=timeout_s,
                 may_wait=may_wait,
                 review_until=review,
+                again=again,
             )
         except WalletError as error:
             if error.reference is not None:  # the attempt's id cannot be passed as --id

@@ -104,7 +104,9 @@ def request(
     """
 
     async def call(wallet: "Wallet") -> "PaymentRequest":
+        shares = parse_split(split) if split else None
         await wallet._know(asset)
+        await wallet._check_payable(capture, shares)
         return wallet.request(
             None if amount == OPEN else amount,
             asset,
@@ -114,7 +116,7 @@ def request(
             badge=None if badge is None else text_of(badge),
             capture=capture,
             capture_within=timedelta(days=capture_days),
-            split=parse_split(split) if split else None,
+            split=shares,
         )
 
     with reporting_errors(json):

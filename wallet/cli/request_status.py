@@ -1,5 +1,5 @@
-"""The `tallystick request-status` command, which shows whether a payment request is processing,
-paid or refunded.
+"""The `request-status` and `request-cancel` commands, which show whether a payment request is
+processing, paid or refunded, and cancel it.
 """
 
 from dataclasses import replace
@@ -24,16 +24,21 @@ from tallystick.wallet.cli.payment_requests import text_of
 
 if TYPE_CHECKING:
     from tallystick.wallet.client import Wallet
+    from tallystick.wallet.core.payment_request import PaymentRequest
     from tallystick.wallet.payment_requests.status import RequestStatus
 
 AMOUNTS: Final = ("processing", "paid", "refunded", "refunding", "refundable")
 COLUMNS: Final = ("place", "amount", "asset", "verdict", "refunded", "refundable")
-EXIT_CODES: Final = {"paid": DONE, "refunded": NO, "expired": NO}
+EXIT_CODES: Final = {"paid": DONE, "refunded": NO, "cancelled": NO, "expired": NO}
+
+CANCEL_EXIT_CODES: Final = {"cancelled": DONE, "processing": NOT_FINAL}
+
+RequestText = Annotated[str, typer.Argument(help="The payment request, as text, a link or a file.")]
 
 
 @grouped
 def request_status(
-    request: Annotated[str, typer.Argument(help="The payment request, as text, a link or a file.")],
+    request: RequestText,
     *,
     holder: Holder,
     timeout: Timeout = TIMEOUT_S,
@@ -49,7 +54,7 @@ def request_status(
     \b
     Exit codes:
       0 paid
-      1 refunded or expired
+      1 refunded, cancelled or expired
       3 open, authorized, processing or refunding
     """
     from tallystick.wallet.core.payment_request import PaymentRequest
@@ -61,25 +66,58 @@ def request_status(
             return await wallet.request_status(asked, timeout_s=timeout)
 
         status = replace(holder, account=holder.account or asked.payee.hex()).run(call, key=False)
-        summary = {"order": asked.reference, "state": status.state.value, "asset": status.asset}
-        summary |= {name: str(getattr(status, name)) for name in AMOUNTS}
-        if asked.capture == "manual":
-            summary["authorized"] = str(status.authorized)
-        payments = _payment_documents(status)
-        if json:
-            details: dict[str, Any] = {
-                "paid_by": status.paid_by,
-                "height": status.height,
-                "payments": payments,
-            }
-            if asked.capture == "manual":
-                details["authorizations"] = list(map(authorization_document, status.authorizations))
-            show_json(summary | details)
-        else:
-            show_pairs(summary)
-            if payments:
-                show_table(COLUMNS, [[each[name] for name in COLUMNS] for each in payments])
+        _show_status(asked, status, json)
     raise typer.Exit(EXIT_CODES.get(status.state, NOT_FINAL))
+
+
+@grouped
+def request_cancel(
+    request: RequestText, *, holder: Holder, timeout: Timeout = TIMEOUT_S, json: Json = False
+) -> None:
+    """Cancel one of your payment requests, and void its open authorizations.
+
+    A payer who has the request can still send money. `request-status` then lists that payment as
+    too late, and you should refund it. Rerunning the command changes nothing.
+
+    \b
+    Exit codes:
+      0 cancelled
+      1 a payment came first
+      3 a payment is held for review and may still settle
+    """
+    from tallystick.wallet.core.payment_request import PaymentRequest
+
+    with reporting_errors(json):
+        parsed = PaymentRequest.read(text_of(request))
+
+        async def call(wallet: "Wallet") -> "RequestStatus":
+            return await wallet.cancel_request(parsed, timeout_s=timeout)
+
+        status = replace(holder, account=holder.account or parsed.payee.hex()).run(call, key=True)
+        _show_status(parsed, status, json)
+    raise typer.Exit(CANCEL_EXIT_CODES.get(status.state, NO))
+
+
+def _show_status(asked: "PaymentRequest", status: "RequestStatus", json: bool) -> None:
+    summary = {"order": asked.reference, "state": status.state.value, "asset": status.asset}
+    summary |= {name: str(getattr(status, name)) for name in AMOUNTS}
+    if asked.capture == "manual":
+        summary["authorized"] = str(status.authorized)
+    payments = _payment_documents(status)
+    if json:
+        details: dict[str, Any] = {
+            "paid_by": status.paid_by,
+            "cancelled": status.cancelled,
+            "height": status.height,
+            "payments": payments,
+        }
+        if asked.capture == "manual":
+            details["authorizations"] = list(map(authorization_document, status.authorizations))
+        show_json(summary | details)
+    else:
+        show_pairs(summary)
+        if payments:
+            show_table(COLUMNS, [[each[name] for name in COLUMNS] for each in payments])
 
 
 def _payment_documents(status: "RequestStatus") -> list[dict[str, Any]]:

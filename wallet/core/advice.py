@@ -49,6 +49,12 @@ STILL_QUEUED: Final = (
     "The payment is not final, and the payee has not been paid. Do not pay again. Wait for it with "
     "`tallystick queue wait` or `wallet.wait_for_outcome`."
 )
+WITHDRAWN_REASONS: Final = (RejectReason.VOIDED, RejectReason.CANCELLED)
+"""The reasons with which the payee or the payer ends a pending payment on purpose."""
+_REQUEST_WITHDRAWN: Final = (
+    "Nothing was paid, and the reserved funds have returned. To pay this request after all, pass "
+    "`again=True` or --again."
+)
 _DECLINED_CAPTURE: Final = (
     "The authorization is still open, but the payer cannot pay or the payee cannot receive at "
     "present. Contact your bank. You can capture again until the authorization expires. If you "
@@ -69,6 +75,7 @@ _REFUND: Final[Mapping[RejectReason, str]] = {
     "`may_wait` or --may-wait to allow manual review. If it is still declined, contact your bank.",
     RejectReason.LIMIT_EXCEEDED: "Nothing was refunded. `tallystick account limits` shows what can "
     "still be sent. Repeat the refund later, or refund a part.",
+    RejectReason.CANCELLED: "Nothing was refunded. To refund after all, pass a new name.",
 }
 
 
@@ -76,6 +83,8 @@ def advice_for(reason: RejectReason, signed: Transaction | None) -> str:
     """Return the advice for an outcome, or an empty string if the reason speaks for itself."""
     if reason in _REFUND and signed is not None and refunded(named_by(signed)):
         return _REFUND[reason]
+    if reason in WITHDRAWN_REASONS and _pays_request(signed):
+        return _REQUEST_WITHDRAWN
     if reason is RejectReason.DECLINED:
         if isinstance(signed, Resolve):
             return _DECLINED_CAPTURE
@@ -89,3 +98,9 @@ def advice_for(reason: RejectReason, signed: Transaction | None) -> str:
     if reason is RejectReason.NOT_ISSUER and isinstance(signed, Redeem):
         return "Only the issuer can redeem. Pay the units to the issuer's account first."
     return _BY_REASON.get(reason) or HINTS.get(reason, "")
+
+
+def _pays_request(signed: Transaction | None) -> bool:
+    if isinstance(signed, Instruction) and signed.counterparty is not None:
+        return False
+    return isinstance(signed, Payment | Instruction) and bool(named_by(signed))

@@ -32,6 +32,7 @@ from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.errors import own_errors
 
 _ATTEMPT: Final = Tag(b"tallystick/deal-attempt")
+_CANCELLATION: Final = Tag(b"tallystick/deal-cancellation")
 _ASSET: Final = re.compile(f"[A-Z][A-Z0-9]{{2,{bounds.ASSET_CODE_LENGTH_MAX - 1}}}")
 _EPOCH: Final = datetime.fromtimestamp(0, UTC)
 _DECIMALS_MAX: Final = 6
@@ -174,6 +175,12 @@ def attempt_id(deal: Deal, number: int) -> PaymentId:
     caller has computed a new deadline in the meantime.
     """
     return PaymentId(_ATTEMPT.hash(msgspec.msgpack.encode((deal.name_hash, deal.payers, number))))
+
+
+def cancellation_id(deal: Deal, terms: Terms) -> PaymentId:
+    """Derive the id of a cancellation that finds no pending side with exactly these terms."""
+    fields = deal.name_hash, wire_legs(deal, terms), deal.settle_by_ms
+    return PaymentId(_CANCELLATION.hash(msgspec.msgpack.encode(fields)))
 
 
 def wire_legs(deal: Deal, terms: Terms) -> tuple[Leg, ...]:

@@ -45,6 +45,8 @@ Split: TypeAlias = (
 )
 """The amount for each payee's account."""
 
+BAD_DEADLINE: Final = "the deadline must be in the future, and at most 30 days from now"
+
 _RESOLVE: Final = Tag(b"tallystick/resolve-attempt")
 _VOID: Final = Tag(b"tallystick/request-void")
 
@@ -86,8 +88,7 @@ def instruction(
     if any(leg.debtor == leg.creditor for leg in legs):
         raise Refused(RejectReason.SAME_ACCOUNT)
     if settle_by_ms and not now_ms < settle_by_ms <= envelope[4] + bounds.PENDING_MS_MAX:
-        detail = "the deadline must be in the future, and at most 30 days from now"
-        raise Refused(RejectReason.BAD_FIELD, detail)
+        raise Refused(RejectReason.BAD_FIELD, BAD_DEADLINE)
     draft = Instruction(
         *envelope,
         legs=tuple(legs),
@@ -165,8 +166,8 @@ def resolve_id(pending: PendingKey, action: int, amount_minor: int, attempt: int
 
 
 def void_id(commitment: bytes, number: int) -> PaymentId:
-    """Derive the id of a payment request's void. The voids are numbered from 0, because the request
-    can be authorized again after each.
+    """Derive the id of a payment request's void. Earlier releases used the numbers after 0 for the
+    request's later authorizations.
     """
     return PaymentId(_VOID.hash(msgspec.msgpack.encode((commitment, number))))
 

@@ -421,9 +421,7 @@ def same_intent(one: Transaction, other: Transaction) -> bool:
     the equivalent plain transfer, because a caller who is told that the first one was rejected
     would pay again.
     """
-    if isinstance(one, Payment | Instruction) or isinstance(other, Payment | Instruction):
-        one, other = _as_transfer(one), _as_transfer(other)
-    return _bare(one) == _bare(other)
+    return _bare(_as_transfer(one)) == _bare(_as_transfer(other))
 
 
 def _as_transfer(transaction: Transaction) -> Transaction:
@@ -456,7 +454,7 @@ def _bare(transaction: Transaction) -> Transaction:
     if isinstance(transaction, OpenAccount | ReplaceSeed):
         transaction = msgspec.structs.replace(transaction, seed=bytes(16))
     # after it settles, the same change replaces different values
-    if isinstance(transaction, SetCalendar):
+    if isinstance(transaction, Appoint | SetCalendar):
         transaction = msgspec.structs.replace(transaction, replaces=ZERO)
     if isinstance(transaction, Change | ChangePolicy):
         lists = {

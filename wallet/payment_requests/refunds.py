@@ -89,6 +89,7 @@ async def refund(
     # released.
     given_minor = number = 0
     last: Settled | Interim | None = None
+    cancelled: Rejected | None = None
     used: list[ReceiptOutcome] = []
 
     async def left_minor() -> int:
@@ -107,7 +108,11 @@ async def refund(
                     return _repeated(_same(found, wish_minor or await left_minor(), name), may_wait)
                 given_minor += given
                 last = last if isinstance(last, Interim) else found
+            elif isinstance(found, Rejected) and _is_cancelled_refund(found, payment, named):
+                cancelled = found
             continue
+        if cancelled is not None:
+            return cancelled  # A late retry must not undo the cancellation.
         if last is not None and given_minor >= came_minor and wish_minor is None and not name:
             return _repeated(last, may_wait)  # Named refunds already cover the full amount.
         part_minor = _part(wallet, payment, wish_minor, await left_minor())
@@ -152,6 +157,14 @@ async def refunded_minor(
 def _is_of_leg(found: ReceiptOutcome, payment: Entry) -> bool:
     """Return False for a refund of another leg that the account received in the same payment."""
     return found.asset in (None, payment.asset)
+
+
+def _is_cancelled_refund(outcome: Rejected, payment: Entry, named: bytes) -> bool:
+    """Return whether the refunding account cancelled this refund while it was held."""
+    if outcome.reason is not RejectReason.CANCELLED or not _is_of_leg(outcome, payment):
+        return False
+    raw = outcome.receipt.transaction
+    return later_kind(raw) is None and named_by(decode(raw)) == named
 
 
 def _amount_minor(found: Settled | Interim) -> int:

@@ -2,7 +2,8 @@
 
 Each attempt's id is derived from the request, the payer and the attempt number. Concurrent or
 restarted processes therefore send the same ids, and the ledger accepts each id only once. The
-number advances only after an attempt has ended without paying.
+number advances only after an attempt has ended without paying. After a void or a cancellation it
+advances only on request, so that a late retry cannot reserve the funds again.
 
 `UsedIds` looks up whether an id was used, and `core.payment_request` defines the request format.
 """
@@ -24,6 +25,7 @@ from tallystick.network.wire.transactions import NO_ACCOUNT, Instruction, Transa
 from tallystick.network.wire.transactions.instructions import InstructionOption
 from tallystick.wallet.argument_checks import id_from, refusing
 from tallystick.wallet.core import hold_builder, instruction_builder, tx_builder
+from tallystick.wallet.core.advice import WITHDRAWN_REASONS
 from tallystick.wallet.core.held_error import Held
 from tallystick.wallet.core.outcomes import (
     FinalOutcome,
@@ -115,6 +117,7 @@ async def pay_request(
     timeout_s: float | None,
     may_wait: bool,
     review_until: datetime | timedelta | None = None,
+    again: bool = False,
 ) -> Outcome:
     """Implement `Wallet.pay_request`."""
     asked = PaymentRequest.read(request) if isinstance(request, str) else request
@@ -148,6 +151,9 @@ async def pay_request(
             raise
         if not ended_before(outcome):
             return outcome
+        if not again and isinstance(outcome, Rejected) and outcome.reason in WITHDRAWN_REASONS:
+            later = await _latest_attempt(wallet, asked, named, number + 1, timeout_s)
+            return outcome if later is None else later
     detail = (
         f"{ATTEMPTS_MAX} attempts to pay this request were rejected; ask the payee for a new "
         "request"
@@ -172,16 +178,29 @@ async def confirm_unless_paid(
         if refusal.reason is not RejectReason.BAD_SIGNATURE or (asked.several and id_ is None):
             raise
         named = id_from(id_) if asked.several else b""
-        for number in range(ATTEMPTS_MAX):
-            found = await done_under(
-                wallet, asked.attempt(wallet.account, number, named), timeout_s
-            )
-            if found is None:
-                break
-            if isinstance(found, Settled):
-                return found
+        latest = await _latest_attempt(wallet, asked, named, 0, timeout_s)
+        if isinstance(latest, Settled):
+            return latest
         raise
     return None
+
+
+async def _latest_attempt(
+    wallet: PayingWallet, asked: PaymentRequest, named: bytes, first: int, timeout_s: float | None
+) -> FinalOutcome | None:
+    """Return the outcome of the payer's latest attempt with at least the number `first`, or None if
+    there is no such attempt. Raise `Held` if it is not final.
+    """
+    latest = None
+    wallet.used_ids.expire_cached_height()
+    for number in range(first, ATTEMPTS_MAX):
+        outcome = await done_under(wallet, asked.attempt(wallet.account, number, named), timeout_s)
+        if outcome is None:
+            break
+        latest = outcome
+        if isinstance(latest, Settled):
+            break
+    return latest
 
 
 async def _attempt(

@@ -12,10 +12,12 @@ from decimal import Decimal
 from enum import StrEnum
 from typing import Final, NamedTuple
 
+from tallystick.network.proofs.receipts import Cause, Receipt
 from tallystick.wallet.core.authorization import Authorization
 from tallystick.wallet.core.payment_request import PaymentRequest, RequestVerdict
-from tallystick.wallet.history.entries import Entry
+from tallystick.wallet.history.entries import Entry, place_from
 from tallystick.wallet.history.request_payments import RequestPayments
+from tallystick.wallet.payment_requests.cancellation import find_cancellation
 from tallystick.wallet.payment_requests.refunds import refunded_minor
 from tallystick.wallet.payment_requests.request_payer import PayingWallet
 
@@ -40,6 +42,8 @@ class RequestState(StrEnum):
     """The request is unpaid, and its deadline has passed on the ledger."""
     AUTHORIZED = "authorized"
     """The payer's funds are reserved, but nothing is paid until you capture them."""
+    CANCELLED = "cancelled"
+    """You cancelled the request before it was paid."""
 
     def __bool__(self) -> bool:
         return self is RequestState.PAID
@@ -95,6 +99,8 @@ class RequestStatus:
     """The total of `authorizations`."""
     authorizations: tuple[Authorization, ...] = ()
     """The open authorizations that satisfy a request with manual capture, oldest first."""
+    cancelled: bool = False
+    """Whether you have cancelled the request. Payments that came before still count."""
 
     def __bool__(self) -> bool:
         return bool(self.state)
@@ -114,6 +120,10 @@ async def request_status(
 ) -> RequestStatus:
     """Implement `Wallet.request_status`."""
     found = await wallet.books.request_payments(request.payee, request.commitment, receipts)
+    # This lookup comes second, so that it finds a cancellation that precedes any listed payment.
+    cancellation = await find_cancellation(wallet, request, timeout_s)
+    if cancellation is not None and cancellation.outcome.height > found.as_of.height:
+        cancellation = None  # A payment may have come first that is not listed yet.
     refunds: list[tuple[int, int]] = []
     for begin in range(0, len(found.entries), LOOKUPS_MAX):
         entries = found.entries[begin : begin + LOOKUPS_MAX]
@@ -124,13 +134,22 @@ async def request_status(
     paid_by: str | None = None
     for entry, (settled_minor, held_minor) in zip(found.entries, refunds, strict=True):
         verdict = request.verdict(entry, paid_by)
+        if verdict and cancellation is not None and _is_too_late(entry, cancellation):
+            verdict = RequestVerdict.TOO_LATE
         paid_by = paid_by or (entry.place if verdict else None)
         refunded = _amount(wallet, settled_minor, entry.asset)
         refunding = _amount(wallet, held_minor, entry.asset)
         refundable = max(entry.moved - refunded - refunding, _amount(wallet, 0, entry.asset))
         payments.append(RequestPayment(entry, verdict, refunded, refunding, refundable))
     authorized = authorized or Authorizations((), found.as_of.time_ms)
-    return _status(wallet, request, found, payments, authorized)
+    return _status(wallet, request, found, payments, authorized, cancellation is not None)
+
+
+def _is_too_late(payment: Entry, cancellation: Receipt) -> bool:
+    """Return whether a payment settled after the cancellation, and is not the payee's capture."""
+    is_capture = payment.receipt is not None and payment.receipt.outcome.cause == Cause.POSTED
+    cancelled_at = cancellation.outcome.height, cancellation.outcome.index
+    return not is_capture and place_from(payment.place) > cancelled_at
 
 
 def _status(
@@ -139,6 +158,7 @@ def _status(
     found: RequestPayments,
     payments: Sequence[RequestPayment],
     authorized: Authorizations,
+    cancelled: bool,
 ) -> RequestStatus:
     shares = {each.account: each.amount_minor for each in request.split}
     own_minor = shares.get(request.payee, request.amount_minor)
@@ -157,12 +177,14 @@ def _status(
     refundable = sum((each.refundable for each in valid), zero)
     if refundable:
         state = RequestState.PAID
-    elif still_open and (request.several or not valid):
+    elif still_open and not cancelled and (request.several or not valid):
         state = RequestState.AUTHORIZED
     elif processing_minor and (request.several or not valid):
         state = RequestState.PROCESSING
     elif valid:
         state = RequestState.REFUNDING if refunding else RequestState.REFUNDED
+    elif cancelled:
+        state = RequestState.CANCELLED
     else:
         has_ended = min(found.as_of.time_ms, authorized.time_ms) > request.until_ms
         state = RequestState.EXPIRED if has_ended else RequestState.OPEN
@@ -178,6 +200,7 @@ def _status(
         height=found.as_of.height,
         authorized=sum((each.amount for each in still_open), zero),
         authorizations=still_open,
+        cancelled=cancelled,
     )
 
 

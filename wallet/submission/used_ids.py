@@ -131,6 +131,14 @@ class UsedIds:
         self._batcher.forget()
         self._lookups = 0
 
+    def expire_cached_height(self) -> None:
+        """Make the next lookup in the books service cover the nodes' latest block.
+
+        Call this if "unused" will be reported to the caller. Otherwise a lookup may miss the latest
+        blocks, because the ledger rejects a duplicate that is sent.
+        """
+        self._height_s = -math.inf
+
     async def outcome_ever(
         self, account: AccountId, id_: PaymentId, timeout_s: float | None = None
     ) -> ReceiptOutcome | NoOutcome:

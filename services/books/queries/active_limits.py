@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable
 from functools import lru_cache
 from typing import Final, NamedTuple
 
-from sqlalchemy import literal_column, select
+from sqlalchemy import func, literal_column, select
 
 from tallystick.network.proofs.governance_records import Limit, in_force, limits_after
 from tallystick.network.wire.errors import broken
@@ -83,6 +83,12 @@ def asset_codes(look: ReadSnapshot, viewer: Viewer | None = None) -> tuple[str, 
         for asset in settled.change.assets
     )
     return tuple(sorted({*(asset.code for asset in look.genesis.assets), *added}))
+
+
+def protocol_level(look: ReadSnapshot, viewer: Viewer | None = None) -> int:
+    """Return the protocol level to which the network was last upgraded."""
+    del viewer
+    return look.connection.scalar(select(func.max(look.tables.controls.upgrades.c.level))) or 1
 
 
 def rule_changes(look: ReadSnapshot) -> tuple[SettledChange, ...]:

@@ -18,6 +18,7 @@ from tallystick.network.wire.digest import Tag
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.services.books.queries.active_limits import protocol_level
 from tallystick.services.books.web.amount_input import normalize_typed_amount
 from tallystick.services.books.web.browser_signatures import (
     json_safe_typed_data,
@@ -27,7 +28,7 @@ from tallystick.services.books.web.browser_signatures import (
 from tallystick.services.books.web.payment_form import PAYING, payment_form_options
 from tallystick.services.books.web.request_context import PageRequest
 from tallystick.services.books.web.signed_actions import network_terms
-from tallystick.wallet.core.instruction_builder import check_leg_count
+from tallystick.wallet.core.instruction_builder import LEVEL, check_leg_count
 from tallystick.wallet.core.payee_credential import Badge, check_badge
 from tallystick.wallet.core.payment_request import (
     CAPTURE_S_MAX,
@@ -60,6 +61,11 @@ async def make(visit: PageRequest) -> web.StreamResponse:
     try:
         terms = await network_terms(visit)
         made = _with_terms(_plain_request(visit, terms, said), terms, said)
+        if made.form > 1 and (level := await visit.ask(protocol_level)) < LEVEL:
+            raise _invalid(
+                f"Manual capture and splits require protocol level {LEVEL}, but the network is at "
+                f"level {level}. Ask for a plain payment instead."
+            )
         with suppress(Unreachable, Denied):  # the payer verifies the credential anyway
             await visit.request.app[PAYING].check_badge(made.badge, visit.identity.token)
     except Refused as refused:

@@ -138,6 +138,7 @@ def test_a_retry_has_the_same_intent_whatever_its_deadlines() -> None:
     transfer = tx_builder.transfer(TERMS, creditor=B, amount="5.00", asset="USD", **common)
     assert same_intent(authorization, build(capturer=B, settle_by_ms=99))
     assert same_intent(held, transfer)
+    assert same_intent(transfer, structs.replace(transfer, settle_by_ms=99))
     assert not same_intent(authorization, transfer)
     assert not same_intent(authorization, build(capturer=C, settle_by_ms=10))
     assert not same_intent(held, build(501))

@@ -298,3 +298,10 @@ def test_whoever_pays_again_under_an_old_reference_sees_the_first_payment(tmp_pa
             400,
             True,
         )
+
+
+def test_manual_capture_is_refused_below_its_protocol_level(alice: Visitor, day: Everyday) -> None:
+    fields = {"badge": str(request_of(day).badge), "amount": "1", "asset": "USD", "days": "3"}
+    page = alice.send("/ask", reference="o-1", capture="manual", capture_days="7", **fields)
+    assert "require protocol level 5, but the network is at level" in page.text
+    assert "TALLYSTICK:" not in page.text.replace(fields["badge"], "")
