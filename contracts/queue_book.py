@@ -18,14 +18,16 @@ from tallystick.network.proofs.business_calendar import (
     calendar_key,
 )
 from tallystick.network.proofs.queue_records import (
-    NETTING_RECORD,
     NEVER_MS,
     QUEUE_RECORD,
     QUEUED_ASSETS,
     QUEUED_ASSETS_KEY,
     NettingRecord,
+    NettingRecord2,
     QueuedDebtor,
+    QueuedDebtor2,
     QueueEntry,
+    netting_codec,
     netting_key,
     queue_key,
 )
@@ -86,7 +88,7 @@ class BankQueue:
         return present(found, "a queued payment is missing from its bank's queue")
 
     def update(self, entry: QueueEntry) -> None:
-        """Replace a payment's entry in place. Its priority and times must be the same."""
+        """Replace a payment's entry in place. Its priority and due status must be the same."""
         self._lanes[entry.priority][entry.debtor + entry.id] = entry
 
     def remove(self, debtor: bytes, id_: bytes) -> None:
@@ -115,6 +117,7 @@ class QueueBook:
         self._opened: dict[tuple[int, str], BankQueue] = {}
         self.changed: dict[str, set[int]] = {}
         """The banks whose queue has changed, by asset code."""
+        self._schedules: dict[str, bytes | None] = {}
         self._added: Counter[bytes] = Counter()
         self.calendars: dict[str, CalendarRecord] = {}
         """The calendars that this block has changed, by asset code."""
@@ -147,11 +150,15 @@ class QueueBook:
 
     def blocks(self, bank: int, asset: str, debtor: bytes, priority: int) -> bool:
         """Return `BankQueue.blocks`, without opening a queue that has only normal payments."""
-        if (bank, asset) not in self._opened:
-            value = self._read(queue_key(bank, asset))
-            if value is None or not _has_ordered_payments(value):
-                return False
-        return self.view(bank, asset).blocks(debtor, priority)
+        may_block = self.may_block(bank, asset, debtor)
+        return may_block and self.view(bank, asset).blocks(debtor, priority)
+
+    def may_block(self, bank: int, asset: str, debtor: bytes) -> bool:
+        """Return False if the account has no urgent or high payment, without reading its queue."""
+        if (bank, asset) in self._opened:
+            return self._opened[bank, asset].blocks(debtor, Priority.NORMAL)
+        value = self._schedule(asset)
+        return value is not None and debtor in _ordered_debtors_in(value)
 
     def has_room(self, bank: int, asset: str, debtor: bytes) -> bool:
         """Return whether an account of the bank can queue one more payment."""
@@ -183,20 +190,28 @@ class QueueBook:
 
     def calendar(self, asset: str) -> CalendarRecord:
         """Return an asset's calendar, or `NO_CALENDAR`."""
-        return self.calendars.get(asset) or _calendar_in(self._read(calendar_key(asset)))
+        return self.calendars.get(asset) or self.parent_calendar(asset)
+
+    def parent_calendar(self, asset: str) -> CalendarRecord:
+        """Return an asset's calendar as it was before the block."""
+        return _calendar_in(self._read(calendar_key(asset)))
 
     def is_closing(self, asset: str) -> bool:
         """Return whether payments that were due before the latest close are still queued."""
         close_ms = self.calendar(asset).last_close_ms(self._time_ms)
-        value = self._read(netting_key(asset)) if close_ms else None
-        debtors = () if value is None else netting_record_in(value).debtors
-        return any(row.oldest_ms < close_ms for row in debtors)
+        value = self._schedule(asset) if close_ms else None
+        return value is not None and _oldest_ms_in(value) < close_ms
 
     def phase(self, asset: str) -> Phase:
         """Return the phase of the business day. No day opens until the previous one has ended."""
         if self.is_closing(asset):
             return Phase.CLOSED
         return self.calendar(asset).phase_at(self._time_ms)
+
+    def _schedule(self, asset: str) -> bytes | None:
+        if asset not in self._schedules:
+            self._schedules[asset] = self._read(netting_key(asset))
+        return self._schedules[asset]
 
     def debtors(self, bank: int, asset: str) -> list[QueuedDebtor]:
         """Summarize a queue by account."""
@@ -211,14 +226,22 @@ class QueueBook:
 
 
 @lru_cache(maxsize=2 * bounds.ASSETS_MAX)
-def netting_record_in(value: bytes) -> NettingRecord:
+def netting_record_in(value: bytes) -> NettingRecord | NettingRecord2:
     """Decode an asset's netting schedule, which most blocks leave unchanged."""
-    return NETTING_RECORD.decode_own(value)
+    return netting_codec(value).decode_own(value)
 
 
 @lru_cache(maxsize=2 * bounds.ASSETS_MAX)
-def _has_ordered_payments(queue_record: bytes) -> bool:
-    return QUEUE_RECORD.decode_own(queue_record).entries[0].priority != Priority.NORMAL
+def _oldest_ms_in(schedule: bytes) -> int:
+    return min([row.oldest_ms for row in netting_record_in(schedule).debtors])
+
+
+@lru_cache(maxsize=2 * bounds.ASSETS_MAX)
+def _ordered_debtors_in(schedule: bytes) -> frozenset[bytes]:
+    rows = netting_record_in(schedule).debtors
+    return frozenset(
+        row.account for row in rows if not isinstance(row, QueuedDebtor2) or row.has_ordered
+    )
 
 
 @lru_cache(maxsize=2 * bounds.ASSETS_MAX)

@@ -27,6 +27,7 @@ from benches import (
     join,
     liquidity,
     monitoring,
+    netting,
     payment_kinds,
     queues,
     replay,
@@ -71,6 +72,10 @@ BENCHES: dict[str, tuple[str, Callable[[list[str]], int]]] = {
     "queues": (
         "what empty and full queues add to other payments' cost, compared in one process",
         queues.main,
+    ),
+    "netting": (
+        "the value that netting settles, as a share of an integer program's optimum",
+        netting.main,
     ),
     "liquidity": (
         "value settled, liquidity used and delay in a generated day, with and without netting",

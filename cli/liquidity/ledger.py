@@ -88,7 +88,8 @@ class SimulatedLedger:
             for bank, each in enumerate(opening_minor)
             if each
         ]
-        invariant(not any(self.execute(issues, 0).reasons), "an opening balance was not issued")
+        reasons = reasons_in(self.execute(issues, 0))
+        invariant(not any(reasons), "an opening balance was not issued")
 
     def transfer(self, number: int, payment: DayPayment) -> Transfer:
         """Build a payment that the ledger rejects unless it is funded."""
@@ -108,8 +109,17 @@ class SimulatedLedger:
             witnesses=_WITNESSES,
         )
 
-    def execute(self, transactions: Sequence[Transaction], elapsed_ms: int) -> BlockResult:
-        """Execute and apply one block at a time since the start of the day."""
+    def execute(self, transactions: Sequence[Transaction], elapsed_ms: int) -> list[BlockResult]:
+        """Execute the transactions at a time since the start of the day.
+
+        This takes one block, or more if they exceed its budget.
+        """
+        results = [self._execute_block(transactions, elapsed_ms)]
+        while transactions := transactions[len(results[-1].reasons) :]:
+            results.append(self._execute_block(transactions, elapsed_ms))
+        return results
+
+    def _execute_block(self, transactions: Sequence[Transaction], elapsed_ms: int) -> BlockResult:
         checked = []
         for each in transactions:
             key = each.account + each.id
@@ -154,6 +164,11 @@ class SimulatedLedger:
         self, account: AccountId, number: int
     ) -> tuple[int, int, AccountId, PaymentId, int, bytes]:
         return self._chain, 0, account, PaymentId(number.to_bytes(32, "big")), _DEADLINE_MS, ZERO
+
+
+def reasons_in(results: Sequence[BlockResult]) -> list[int]:
+    """Return the reason number of each transaction in the blocks, or 0 if it settled."""
+    return [reason for result in results for reason in result.reasons]
 
 
 def number_of(transaction: Transaction) -> int:

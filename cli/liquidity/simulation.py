@@ -15,7 +15,12 @@ from itertools import groupby
 from multiprocessing import Pool
 from typing import Final
 
-from tallystick.cli.liquidity.ledger import BLOCK_PAYMENTS_MAX, SimulatedLedger, number_of
+from tallystick.cli.liquidity.ledger import (
+    BLOCK_PAYMENTS_MAX,
+    SimulatedLedger,
+    number_of,
+    reasons_in,
+)
 from tallystick.cli.liquidity.payment_day import PaymentDay
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire import bounds
@@ -180,7 +185,7 @@ class _GrossRun(_Run):
         for begin in range(0, len(sent), BLOCK_PAYMENTS_MAX):
             part = sent[begin : begin + BLOCK_PAYMENTS_MAX]
             transfers = [self.ledger.transfer(at, self.payments[at]) for at in part]
-            reasons = self.ledger.execute(transfers, step * self.step_ms).reasons
+            reasons = reasons_in(self.ledger.execute(transfers, step * self.step_ms))
             invariant(not any(reasons), "the ledger rejected a funded payment")
         self.settled_in |= dict.fromkeys(sent, step)
         return False
@@ -225,15 +230,15 @@ class _NettingRun(_Run):
         part = self._next_block()
         while True:
             instructions = [self.ledger.instruction(at, self.payments[at]) for at in part]
-            result = self.ledger.execute(instructions, step * self.step_ms)
-            has_passed |= bool(result.passes)
-            for at, reason in zip(part, result.reasons, strict=True):
+            results = self.ledger.execute(instructions, step * self.step_ms)
+            has_passed |= any(result.passes for result in results)
+            for at, reason in zip(part, reasons_in(results), strict=True):
                 invariant(not reason or reason in _WAITING, "a payment was rejected", reason=reason)
                 if not reason:
                     self._settle(at, step)
-            for each in result.ended:
-                invariant(each.status == Status.SETTLED, "a queued payment ended without settling")
-                self._settle(number_of(each.transaction), step)
+            for ended in (ended for result in results for ended in result.ended):
+                invariant(ended.status == Status.SETTLED, "a queued payment ended without settling")
+                self._settle(number_of(ended.transaction), step)
             if not (part := self._next_block()):
                 break
         has_progressed = bool(arrivals) or len(self.settled_in) > settled_before

@@ -5,10 +5,10 @@ queue's normal payments. The front of a queue is always a candidate.
 """
 
 from bisect import bisect_left
-from collections.abc import Mapping, Sequence
-from typing import Final, NamedTuple
+from collections.abc import Callable, Mapping, Sequence
+from typing import Final, NamedTuple, TypeVar
 
-from tallystick.network.proofs.queue_records import QueueEntry
+T = TypeVar("T")
 
 _BANK_STEPS: Final = 16
 _ENTRIES_PER_STEP: Final = 2
@@ -43,8 +43,8 @@ def banks_to_read(depths: Mapping[int, int], next_bank: int, steps_max: int) -> 
 
 
 def share_out(
-    queues: Sequence[Sequence[QueueEntry]], candidates_max: int, round_: int
-) -> tuple[list[QueueEntry], int]:
+    queues: Sequence[Sequence[T]], candidates_max: int, round_: int, is_ordered: Callable[[T], bool]
+) -> tuple[list[T], int]:
     """Return an equal share of each debtor's due payments. What a short queue leaves is shared too.
 
     Also returns how many rounds it takes until every payment has been a candidate.
@@ -54,17 +54,19 @@ def share_out(
         # Not every debtor can have a candidate, so they take turns.
         turn = sorted((round_ * candidates_max + at) % count for at in range(candidates_max))
         return [queues[at][0] for at in turn], -(-count // candidates_max)
-    parts: list[Sequence[QueueEntry]] = [()] * count
+    parts: list[Sequence[T]] = [()] * count
     rounds, left = 1, candidates_max
     by_length = sorted(range(count), key=lambda at: (len(queues[at]), (at - round_) % count))
     for served, at in enumerate(by_length):
-        parts[at], needed = _part(queues[at], left // (count - served), round_)
+        parts[at], needed = _part(queues[at], left // (count - served), round_, is_ordered)
         left -= len(parts[at])
         rounds = max(rounds, needed)
     return [entry for part in parts for entry in part], rounds
 
 
-def _part(queue: Sequence[QueueEntry], share: int, round_: int) -> tuple[Sequence[QueueEntry], int]:
+def _part(
+    queue: Sequence[T], share: int, round_: int, is_ordered: Callable[[T], bool]
+) -> tuple[Sequence[T], int]:
     """Return `share` payments: the front, and up to half from a window that moves each round.
 
     The window's width is a power of two, so that small changes of the share do not make it skip
@@ -74,7 +76,7 @@ def _part(queue: Sequence[QueueEntry], share: int, round_: int) -> tuple[Sequenc
         return queue, 1
     width = (1 << share.bit_length()) // 4
     front = share - width
-    if not width or queue[front].priority:
+    if not width or is_ordered(queue[front]):
         return queue[:share], 2
     windows = -(-(len(queue) - front) // width)
     start = min(front + round_ % windows * width, len(queue) - width)

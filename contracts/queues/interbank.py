@@ -76,7 +76,7 @@ def _find_stop_reason(
 
 
 def _stopped_accounts(working: WorkingSet, bank: int, asset: str) -> frozenset[bytes]:
-    """Return the accounts of a bank that cannot make a normal interbank payment now.
+    """Return the accounts of a bank whose interbank payments may be stopped now.
 
     The result is cached in `QueueBook.stopped`, which plain payments read directly.
     """
@@ -89,7 +89,7 @@ def _stopped_accounts(working: WorkingSet, bank: int, asset: str) -> frozenset[b
         accounts = queues.stopped[bank, asset] = frozenset(
             account
             for account in (root, holder)
-            if is_late or queues.blocks(bank, asset, account, Priority.NORMAL)
+            if is_late or queues.may_block(bank, asset, account)
         )
     return accounts
 

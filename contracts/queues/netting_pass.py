@@ -1,4 +1,4 @@
-"""One pass over an asset's queues: it ends what can no longer settle, and nets the rest.
+"""The netting pass of protocol level 6: it ends what can no longer settle, and nets the rest.
 
 The payments that settle are adjacent in the block's outcomes and move their funds as one step.
 `tallystick.contracts.queues.schedule` decides when a pass runs.
@@ -8,22 +8,17 @@ from collections import Counter
 from collections.abc import Collection, Sequence
 from typing import Final
 
-from msgspec.structs import replace
-
 from tallystick.contracts import pending
-from tallystick.contracts.aml.controls import Credit
-from tallystick.contracts.authorization import meets_threshold
 from tallystick.contracts.clearance import is_debit_stopped
-from tallystick.contracts.pending import Pending
 from tallystick.contracts.queues import netting
 from tallystick.contracts.queues.admission import key_fingerprint
 from tallystick.contracts.queues.candidates import banks_to_read, share_out
 from tallystick.contracts.queues.netting import STEPS_PER_PAYMENT, Obligation
-from tallystick.contracts.state import Account, WorkingSet
-from tallystick.network.proofs.pending_records import pending_key
+from tallystick.contracts.queues.queue_pass import QueuePass
+from tallystick.contracts.state import WorkingSet
 from tallystick.network.proofs.queue_records import NettingRecord, QueueEntry
 from tallystick.network.proofs.receipts import Cause
-from tallystick.network.wire.errors import invariant, present
+from tallystick.network.wire.errors import invariant
 from tallystick.network.wire.reason_codes import RejectReason
 
 _READING_SHARE: Final = 4
@@ -32,7 +27,7 @@ _PAYEE_STEPS: Final = 3
 """The steps per candidate that are set aside for checking its payee."""
 
 
-class NettingPass:
+class NettingPass(QueuePass):
     """A pass over one asset. The attributes describe what it has done so far.
 
     Steps count the work of choosing. Ending a payment is limited by `outcomes_max` instead, and its
@@ -47,8 +42,8 @@ class NettingPass:
         steps_max: int,
         outcomes_max: int,
     ) -> None:
-        self._working, self._asset, self._record = working, asset, record
-        self._steps_max, self._room = steps_max, outcomes_max
+        super().__init__(working, asset, outcomes_max)
+        self._record, self._steps_max = record, steps_max
         depths: Counter[int] = Counter()
         for row in record.debtors:
             depths[row.bank] += row.payments
@@ -75,7 +70,9 @@ class NettingPass:
             queues += self._due(bank, due_ms)
         steps_left = max(0, self._steps_max - self.steps)
         candidates_max = min(self._room, steps_left // (STEPS_PER_PAYMENT + _PAYEE_STEPS))
-        entries, rounds = share_out(queues, candidates_max, self._record.round)
+        entries, rounds = share_out(
+            queues, candidates_max, self._record.round, lambda entry: entry.priority > 0
+        )
         self.rounds = rounds + (not self._reads_all)
         places = {name: at for at, name in enumerate(dict.fromkeys(e.debtor for e in entries))}
         funds = [*map(self._spendable_minor, places), 0]
@@ -146,7 +143,8 @@ class NettingPass:
                         if entry.settle_by_ms < now_ms:
                             continue
                         break  # later payments must not overtake this one
-                    if not self._keeps(entry):
+                    self._checks_left -= 1
+                    if not self._recheck(entry):
                         continue
                 if entry.from_ms <= due_ms:
                     due.append(entry)
@@ -156,40 +154,3 @@ class NettingPass:
             elif due:
                 queues.append(due)
         return queues
-
-    def _keeps(self, entry: QueueEntry) -> bool:
-        """Check a payment that is overdue or whose debtor has new keys, and end it if necessary."""
-        self._checks_left -= 1
-        found, debtor = self._pending(entry), self._account(entry.debtor)
-        if entry.settle_by_ms < self._working.time_ms:
-            self._room -= 1
-            pending.expire(self._working, found)
-            return False
-        if not meets_threshold(debtor, found.instruction.witnesses):
-            self._reject(found, Cause.CANCELLED, RejectReason.REVOKED)
-            return False
-        # This takes as long as an outcome, so it uses the same budget.
-        self._room -= 1
-        checked = replace(entry, keys=key_fingerprint(debtor))
-        self._working.queues.edit(debtor.participant, self._asset).update(checked)
-        return True
-
-    def _reject(self, found: Pending, cause: Cause, reason: RejectReason) -> None:
-        self._room -= 1
-        pending.reject(self._working, found, cause, reason)
-
-    def _spendable_minor(self, name: bytes) -> int:
-        profile = self._working.controls.profiles[name, self._asset]
-        blocked_minor = 0 if profile is None else profile.blocked_minor
-        return self._account(name).balance(self._asset) - blocked_minor
-
-    def _account(self, name: bytes) -> Account:
-        return present(self._working.accounts[name], "the payer of a queued payment is missing")
-
-    def _pending(self, entry: QueueEntry) -> Pending:
-        key = pending_key(self._account(entry.debtor).participant, entry.debtor, entry.id)
-        record = pending.record_at(self._working, key)
-        return pending.opened(key, present(record, "a queued payment has no pending record"))
-
-    def _credit(self, entry: QueueEntry) -> Credit:
-        return Credit(entry.debtor, entry.creditor, self._asset, entry.amount_minor)

@@ -1,17 +1,20 @@
 """Decides which netting passes a block runs, and writes the queues back.
 
-This runs last in the block, on the balances that its transactions and expiries have left. A block
-nets one asset, and only if something has changed since that asset's last pass. The exception is
-the close of a business day: every asset that closes gets its last netting in the same block, and
-they share the budget.
+This runs last in the block, on the balances that its transactions and expiries have left.
+`rotation` has the schedule of level 7. At level 6, a block nets one asset, and only if something
+has changed since that asset's last pass. The exception is the close of a business day: every asset
+that closes gets its last netting in the same block, and they share the budget.
 """
 
-from typing import Final
+from collections.abc import Collection, Mapping
+from typing import Final, cast
 
 from msgspec.structs import replace
 
 from tallystick.contracts.queue_book import netting_record_in
 from tallystick.contracts.queues.netting_pass import NettingPass
+from tallystick.contracts.queues.rotation import run_rotation
+from tallystick.contracts.queues.triggers import has_debtor_changed, may_change_controls
 from tallystick.contracts.state import BlockInput, PassReport, WorkingSet
 from tallystick.network.proofs.business_calendar import Phase
 from tallystick.network.proofs.queue_records import (
@@ -20,12 +23,12 @@ from tallystick.network.proofs.queue_records import (
     QUEUED_ASSETS,
     QUEUED_ASSETS_KEY,
     NettingRecord,
+    NettingRecord2,
     QueuedAssets,
     QueueRecord,
     netting_key,
     queue_key,
 )
-from tallystick.network.wire.transactions import Change, ChangePolicy, Restrict, Seize
 
 STEPS_MIN: Final = 4_000
 """The least budget of a pass, so that a full queue can be read whatever `block_work_max` is."""
@@ -44,9 +47,6 @@ Otherwise a bank could force a full pass in every block by letting one cent sett
 REWRITE_STEPS: Final = 6
 """What each payment in a queue that is written back adds to a pass's duration."""
 
-_CONTROLLING: Final = frozenset((Change, ChangePolicy, Restrict, Seize))
-"""The transaction types that can lift a restriction, or change the rows that apply to a payee."""
-
 
 def steps_max_of(block: BlockInput) -> int:
     """Return a block's budget for netting: a quarter of its work limit, at four steps per unit."""
@@ -59,11 +59,20 @@ def run_passes(working: WorkingSet, block: BlockInput) -> list[PassReport]:
     if listed is None and not working.queues.changed:
         return []
     stored = () if listed is None else QUEUED_ASSETS.decode_own(listed).assets
-    controls = not _CONTROLLING.isdisjoint([type(each.transaction) for each in block.transactions])
-    records = {
-        asset: _observe(working, asset, controls)
-        for asset in sorted({*stored, *working.queues.changed})
-    }
+    assets, changes_controls = (
+        sorted({*stored, *working.queues.changed}),
+        may_change_controls(block),
+    )
+    run = _run_first_version if working.level.netting == 1 else run_rotation
+    records, reports = run(working, block, assets, changes_controls)
+    _write(working, records, stored)
+    return reports
+
+
+def _run_first_version(
+    working: WorkingSet, block: BlockInput, queued_assets: Collection[str], changes_controls: bool
+) -> tuple[dict[str, NettingRecord], list[PassReport]]:
+    records = {asset: _observe(working, asset, changes_controls) for asset in queued_assets}
     reports, assets = [], _assets_to_pass(working, records)
     for served, asset in enumerate(assets):
         room = block.parameters.block_transactions_max - len(working.ending)
@@ -71,8 +80,7 @@ def run_passes(working: WorkingSet, block: BlockInput) -> list[PassReport]:
             budget = steps_max_of(block) // len(assets), -(-room // (len(assets) - served))
             records[asset], report = _run(working, asset, records[asset], *budget)
             reports.append(report)
-    _write(working, records, stored)
-    return reports
+    return records, reports
 
 
 def _observe(working: WorkingSet, asset: str, changes_controls: bool) -> NettingRecord:
@@ -83,24 +91,12 @@ def _observe(working: WorkingSet, asset: str, changes_controls: bool) -> Netting
         closed_ms = working.queues.calendar(asset).last_close_ms(now_ms)
         record = NettingRecord(1, (), closed_ms, not_before_ms=now_ms)
     else:
-        record = netting_record_in(value)
+        record = cast("NettingRecord", netting_record_in(value))
     if asset in working.queues.changed:
         record = _summarized(working, asset, record, working.queues.changed[asset])
-    elif not changes_controls and not any(
-        row.wake_ms <= now_ms or _has_changed(working, row.account, asset) for row in record.debtors
-    ):
+    elif not changes_controls and not has_debtor_changed(working, asset, record.debtors):
         return record
     return replace(record, is_due=True, quiet_rounds=0)
-
-
-def _has_changed(working: WorkingSet, name: bytes, asset: str) -> bool:
-    """Return whether the block has changed an account's balance or keys."""
-    after = working.changed.get(name)
-    before = None if after is None else working.accounts.before[name]
-    if after is None or before is None:
-        return False
-    has_new_keys = (after.keys, after.threshold) != (before.keys, before.threshold)
-    return has_new_keys or after.balance(asset) != before.balance(asset)
 
 
 def _summarized(
@@ -157,7 +153,11 @@ def _run(
     return after, PassReport(asset, run.steps, run.settled, ended - run.settled)
 
 
-def _write(working: WorkingSet, records: dict[str, NettingRecord], stored: tuple[str, ...]) -> None:
+def _write(
+    working: WorkingSet,
+    records: Mapping[str, NettingRecord | NettingRecord2],
+    stored: tuple[str, ...],
+) -> None:
     for asset, banks in working.queues.changed.items():
         for bank in sorted(banks):
             entries = working.queues.entries(bank, asset)

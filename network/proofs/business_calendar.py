@@ -63,11 +63,15 @@ class CalendarRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields
         closed = self.closed_by(time_ms)
         return self.days[closed - 1].close_ms if closed else 0
 
+    def last_closed_day(self, time_ms: int) -> BusinessDay:
+        """Return the latest day that has closed at `time_ms`. There must be one."""
+        return self.days[self.closed_by(time_ms) - 1]
+
     def day_at(self, time_ms: int) -> BusinessDay | None:
         """Return the day that is open or opens next, or None if the calendar is not in force.
 
-        A block belongs to the business day of its parent's time. The first block at or after a
-        close, which has the last netting, is therefore the last block of that day.
+        A block belongs to the business day of its parent's time, so the first block at or after a
+        close still belongs to that day. From level 7, so do further blocks of its last netting.
         """
         in_force = self.from_ms <= time_ms < self.until_ms
         return self.days[self.closed_by(time_ms)] if in_force else None
@@ -124,6 +128,21 @@ def with_days(
     continues = calendar.day_at(time_ms) is not None or not new
     from_ms = calendar.from_ms if continues else new[0].open_ms
     return replace(calendar, from_ms=from_ms, days=kept + new)
+
+
+def shortened_dates(before: CalendarRecord, after: CalendarRecord) -> list[int]:
+    """Return the dates that a change has added, opens later or closes earlier.
+
+    From level 7, the close of such a day leaves the payments that were queued before the change.
+    """
+    previous = {day.date: day for day in before.days}
+    return [
+        day.date
+        for day in after.days
+        if (old := previous.get(day.date)) is None
+        or day.open_ms > old.open_ms
+        or day.close_ms < old.close_ms
+    ]
 
 
 def is_too_long(day: BusinessDay, time_ms: int) -> bool:

@@ -10,13 +10,15 @@ from msgspec import Meta, Struct
 from tallystick.network.wire import bounds
 from tallystick.network.wire.blocks import U64
 from tallystick.network.wire.codec import Codec
-from tallystick.network.wire.transactions import Amount, AssetCode, Bytes20, Bytes32, TimeMs
+from tallystick.network.wire.transactions import Amount, AssetCode, Bytes20, Bytes32, Height, TimeMs
+from tallystick.network.wire.transactions.queues import BusinessDate
 
 QUEUE: Final = b"queue/"
 NETTING: Final = b"netting/"
 QUEUED_ASSETS_KEY: Final = b"queues"
 
 NEVER_MS: Final = bounds.TIME_MS_MAX
+TURNS_MODULUS: Final = 2**16
 
 
 class QueueEntry(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, gc=False):
@@ -73,6 +75,34 @@ class NettingRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields=
     """The rounds since a balance or queue last changed."""
 
 
+class QueuedDebtor2(QueuedDebtor, frozen=True):
+    """From level 7, the summary also has the account's place in the rotation."""
+
+    has_ordered: bool = True
+    """Whether it may have urgent or high payments. If not, plain payments need not read them."""
+    last_pass: U64 = 0
+    """The number of the pass that gave the account its latest turn."""
+    turns: Annotated[int, Meta(ge=0, lt=TURNS_MODULUS)] = 0
+    window: U64 = 0
+    """Which other banks its next turn reads, if one pass cannot read all that it depends on."""
+    turns_left: U64 | None = None
+    """The turns until the account is known to be stuck, or None if it had none since a change."""
+
+
+class NettingRecord2(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
+    """The form of `NettingRecord` from level 7. The fields that both have mean the same."""
+
+    format: Literal[2]
+    debtors: tuple[QueuedDebtor2, ...]
+    closed_ms: TimeMs
+    not_before_ms: TimeMs
+    closing_ms: TimeMs = 0
+    """The latest close whose last netting has begun."""
+    passes: U64 = 0
+    shortened_days: tuple[tuple[BusinessDate, Height], ...] = ()
+    """The days that were added or shortened while payments were queued, and at which height."""
+
+
 class QueuedAssets(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
     """The assets in which payments are queued, in ascending order."""
 
@@ -82,7 +112,13 @@ class QueuedAssets(Struct, array_like=True, frozen=True, forbid_unknown_fields=T
 
 QUEUE_RECORD: Final = Codec(QueueRecord, bytes_max=128 * bounds.QUEUE_PAYMENTS_MAX)
 NETTING_RECORD: Final = Codec(NettingRecord, bytes_max=bounds.STATE_ROW_BYTES_MAX)
+_NETTING_RECORD_2: Final = Codec(NettingRecord2, NETTING_RECORD.bytes_max)
 QUEUED_ASSETS: Final = Codec(QueuedAssets, bytes_max=1_024)
+
+
+def netting_codec(value: bytes) -> Codec[NettingRecord] | Codec[NettingRecord2]:
+    """Return the codec for an encoded netting schedule, in either format."""
+    return _NETTING_RECORD_2 if value[1:2] == b"\x02" else NETTING_RECORD
 
 
 def queue_key(bank: int, asset: str) -> bytes:

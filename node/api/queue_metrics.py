@@ -11,7 +11,7 @@ from prometheus_client.registry import Collector
 
 from tallystick.network.proofs.business_calendar import CALENDAR_RECORD, calendar_key
 from tallystick.network.proofs.governance_records import ASSETS, ASSETS_KEY
-from tallystick.network.proofs.queue_records import NETTING_RECORD, netting_key
+from tallystick.network.proofs.queue_records import netting_codec, netting_key
 from tallystick.node.api.ports import Ledger
 
 
@@ -59,7 +59,7 @@ def _gauges(reader: Ledger, assets: list[str]) -> Iterator[Metric]:
     )
     for asset in assets:
         schedule, calendar = reader.record(netting_key(asset)), reader.record(calendar_key(asset))
-        debtors = NETTING_RECORD.decode_own(schedule).debtors if schedule else ()
+        debtors = netting_codec(schedule).decode_own(schedule).debtors if schedule else ()
         queued.add_metric([asset], sum(row.payments for row in debtors))
         oldest_ms = min([reader.time_ms, *(row.oldest_ms for row in debtors)])
         oldest.add_metric([asset], (reader.time_ms - oldest_ms) / 1_000)

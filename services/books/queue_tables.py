@@ -27,7 +27,8 @@ class QueueTables(NamedTuple):
     """The business date (YYYYMMDD) that applies from `from_ms` until `until_ms`, the day's close.
 
     The ledger drops old days, but these rows stay. If a calendar is withdrawn between two days, the
-    time since the last close gets the following date, in a row without opening or cut-offs.
+    time since the last close gets the following date, in a row without opening or cut-offs. Such a
+    row also continues a closed day while its last netting takes further blocks.
     """
 
 

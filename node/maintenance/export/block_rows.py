@@ -10,8 +10,9 @@ from tallystick.contracts.aml.measures import RESTRICTION_RULE, row_rule
 from tallystick.contracts.aml.rules.fraud_score import R28
 from tallystick.contracts.aml.rules.per_payment import R01, R02
 from tallystick.contracts.aml.rules.rolling_total import R04
+from tallystick.contracts.queue_book import QueueBook
+from tallystick.contracts.state import level_of
 from tallystick.network.proofs.aml_findings import DAY_S, DECISIONS, SHOWN_FINDINGS
-from tallystick.network.proofs.business_calendar import CALENDAR_RECORD, calendar_key
 from tallystick.network.proofs.incoming_findings import INCOMING_BATCH
 from tallystick.network.proofs.postings import postings_of, was_queued
 from tallystick.network.proofs.quorum_certificates import Certificate
@@ -122,9 +123,11 @@ class _Block:
     def _business_date(self, asset: str) -> int:
         """Return the asset's business date as of the parent block, or else the UTC date."""
         if asset not in self._dates:
-            record = self._ledger.state.record(calendar_key(asset))
-            calendar = None if record is None else CALENDAR_RECORD.decode_own(record)
-            day = None if calendar is None else calendar.day_at(self._ledger.time_ms)
+            state, parent_ms = self._ledger.state, self._ledger.time_ms
+            queues = QueueBook(state.record, parent_ms)
+            day = queues.calendar(asset).day_at(parent_ms)
+            if level_of(state).binding_business_day and queues.is_closing(asset):
+                day = queues.calendar(asset).last_closed_day(parent_ms)
             utc = self._time_ms // DAY_MS
             self._dates[asset] = utc if day is None else (date_of(day.date) - EPOCH).days
         return self._dates[asset]

@@ -46,7 +46,7 @@ from tallystick.network.proofs.pending_records import (
     PENDING,
     PENDING_RECORD,
 )
-from tallystick.network.proofs.queue_records import NETTING, NETTING_RECORD, QUEUE, QUEUE_RECORD
+from tallystick.network.proofs.queue_records import NETTING, QUEUE, QUEUE_RECORD, netting_codec
 from tallystick.network.proofs.receipts import EPOCH_STEP
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.genesis import EngineName
@@ -77,7 +77,6 @@ _RECORD_CODECS = (
     (APPROVAL_SEEDS, APPROVAL_SEEDS_RECORD),
     (DEAL, DEAL_RECORD),
     (QUEUE, QUEUE_RECORD),
-    (NETTING, NETTING_RECORD),
     (CALENDAR, CALENDAR_RECORD),
 )
 
@@ -125,6 +124,8 @@ def _record(key: bytes, value: bytes, engine: EngineName) -> Fault:
         WINDOWS_MARK.decode(value)
     if name.startswith(b"window/"):
         window_record(value)
+    if name.startswith(NETTING):
+        netting_codec(value).decode(value)
     for prefix, codec in _RECORD_CODECS:
         if name.startswith(prefix):
             codec.decode(value)

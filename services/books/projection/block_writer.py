@@ -125,8 +125,9 @@ def _write(connection: Connection, carried: WriterCache, blocks: Sequence[Block]
     write_pending(connection, tables, sheet.pending)
     write_controls(connection, tables, sheet.controls)
     insert_rows(connection, tables.controls.attestations, sheet.attestations)
-    write_queues(connection, tables.queues.queued, sheet.queues)
     write_calendars(connection, tables.queues, sheet.calendars)
+    heights = range(blocks[0].header.height, blocks[-1].header.height + 1)
+    write_queues(connection, tables, sheet.queues, heights)
     insert_rows(
         connection,
         tables.stretches,

@@ -185,7 +185,7 @@ class BlockRows:
         postings = postings_of(transaction, outcome)
         legs = _with_effects(ended.kind, legs_of(transaction, ended.status), postings)
         if is_queued := was_queued(transaction, outcome):
-            self.sheet.queues.removed.append(ended.digest)
+            self.sheet.queues.removed[ended.digest] = self.block.header.height
         return _Ending(at, transaction, ended, legs, is_queued and ended.status == _SETTLED)
 
     def _write_legs(

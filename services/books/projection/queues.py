@@ -9,6 +9,8 @@ from sqlalchemy import Connection, Table, bindparam, delete, update
 from tallystick.network.wire.transactions import Instruction
 from tallystick.network.wire.transactions.queues import ManageQueue, QueueAction
 from tallystick.services.books.projection.bulk_insert import insert_rows
+from tallystick.services.books.projection.closing_days import extend_closing_days
+from tallystick.services.books.tables import Tables
 
 
 @dataclass(slots=True)
@@ -18,8 +20,8 @@ class QueueRows:
     added: list[tuple[Any, ...]] = field(default_factory=list)
     moves: list[tuple[int, ManageQueue]] = field(default_factory=list)
     """Each settled `ManageQueue` with its position, in ledger order."""
-    removed: list[bytes] = field(default_factory=list)
-    """The digests of the payments that left a queue."""
+    removed: dict[bytes, int] = field(default_factory=dict)
+    """The height at which each payment left its queue, by digest."""
 
     def add(
         self, at: int, time_ms: int, digest: bytes, bank: int | None, payment: Instruction
@@ -31,10 +33,12 @@ class QueueRows:
         self.added.append((digest, *order, at, time_ms, payment.account, payment.id, *terms))
 
 
-def write_queues(connection: Connection, queued: Table, rows: QueueRows) -> None:
-    """Write one batch. A payment may be queued, be moved and leave in the same batch."""
+def write_queues(connection: Connection, tables: Tables, rows: QueueRows, heights: range) -> None:
+    """Write one batch, after its calendars. A payment may enter, move and leave in one batch."""
+    queued = tables.queues.queued
     insert_rows(connection, queued, rows.added)
     _move(connection, queued, rows.moves)
+    extend_closing_days(connection, tables, rows.removed, heights)
     if rows.removed:
         statement = delete(queued).where(queued.c.digest == bindparam("its_digest"))
         connection.execute(statement, [{"its_digest": each} for each in rows.removed])

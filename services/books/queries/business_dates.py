@@ -1,7 +1,7 @@
 """Converts an asset's business dates into ranges of block heights, and back.
 
-A block belongs to the business day that was open, or opened next, at its parent's time. The block
-with a day's last netting is therefore the last one of that day. Where no calendar is in force, a
+A block belongs to the business day that was open, or opened next, at its parent's time. A day lasts
+until its last netting has ended (see `projection.closing_days`). Where no calendar is in force, a
 block belongs to its own date in the network's time zone, as in `periods`.
 
 Dates never go backwards, so consecutive dates cover every block exactly once. A date that is not a

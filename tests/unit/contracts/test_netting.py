@@ -94,12 +94,13 @@ def value_of(payments: Sequence[Instruction], ids: Collection[bytes]) -> int:
     return sum(each.legs[0].amount_minor for each in payments if each.id in ids)
 
 
+@pytest.mark.parametrize("level", [6, 7])
 @pytest.mark.parametrize("at_entry", [True, False])
 def test_the_ledger_settles_the_optimum_of_each_published_case(
-    shared_vectors: Path, at_entry: bool
+    shared_vectors: Path, at_entry: bool, level: int
 ) -> None:
     for case in json.loads((shared_vectors / "lsm/cases.json").read_text())["cases"]:
-        banks, number = Banks(case["opening"]), case["banks"].index
+        banks, number = Banks(case["opening"], level), case["banks"].index
         timed = {} if at_entry else {"earliest_ms": banks.ledger.time_ms + 60_000}
         payments = [
             banks.pays(number(each["debtor"]), number(each["creditor"]), each["amount"], **timed)

@@ -24,6 +24,8 @@ from tests.unit.contracts.banks import Banks
 from tests.unit.contracts.ledger import key_of, reason_of
 from tests.vectors.levels.queues import LARGE, UNFUNDED, Queueing
 
+BOTH_VERSIONS = pytest.mark.parametrize("level", [6, 7])
+
 
 def test_a_queue_takes_1000_payments_per_asset_and_a_funded_payment_still_settles() -> None:
     banks = Banks([1, 0])
@@ -61,9 +63,10 @@ def test_queued_payments_leave_room_for_the_deal_that_funds_them(
     assert found == [RejectReason.AWAITING_COUNTERPARTY] * 2 + [RejectReason.TOO_MANY_WAITING]
 
 
-def test_a_refused_credit_does_not_keep_another_bank_from_settling() -> None:
+@BOTH_VERSIONS
+def test_a_refused_credit_does_not_keep_another_bank_from_settling(level: int) -> None:
     """If Alder's payment to Alice counted, all of Bob's would seem covered, and then be dropped."""
-    s = Queueing(6)
+    s = Queueing(level)
     s.expect(s.issue(s.alder, 2 * LARGE), s.restrict(s.alder, s.alice, RestrictionFlag.NO_CREDITS))
     due = {"earliest_ms": s.now_ms + 1_000}
     hostile = s.queue(s.alder, s.alice, 2 * LARGE, **due), s.queue(s.alice, s.bob, LARGE, **due)
@@ -73,8 +76,9 @@ def test_a_refused_credit_does_not_keep_another_bank_from_settling() -> None:
     assert s.ends(*hostile, *honest) == ["DECLINED", None, None, "SETTLED"]
 
 
-def test_a_credit_to_another_account_of_the_customer_uses_up_the_payees_limit() -> None:
-    s = Queueing(6)
+@BOTH_VERSIONS
+def test_a_credit_to_another_account_of_the_customer_uses_up_the_payees_limit(level: int) -> None:
+    s = Queueing(level)
     cap = row("received_amount", LARGE, Period.DAY, per_customer=True)
     s.expect(s.link(s.alder, 1, s.alice, s.savings), s.limits(s.alder, cap, holder=s.savings))
     s.run(
@@ -88,16 +92,18 @@ def test_a_credit_to_another_account_of_the_customer_uses_up_the_payees_limit() 
     assert s.ends(first, second) == ["SETTLED", "DECLINED"]
 
 
-def test_a_ring_in_every_block_does_not_keep_another_asset_from_being_netted() -> None:
-    banks = Banks([0, 0])
+@BOTH_VERSIONS
+def test_a_ring_in_every_block_does_not_keep_another_asset_from_being_netted(level: int) -> None:
+    banks = Banks([0, 0], level)
     ring, settled = [banks.pays(each, 1 - each, 9) for each in (0, 1)], list[bytes]()
     for sent in (ring, []):
         settled += banks.settled_by(*sent, *(banks.pays(n, 1 - n, 1, "EUR") for n in (0, 1)))
     assert {each.id for each in ring} <= set(settled)
 
 
-def test_new_keys_neither_use_up_a_pass_nor_leave_payments_unchecked() -> None:
-    banks = Banks([0, 0, 0], block_transactions_max=8)
+@BOTH_VERSIONS
+def test_new_keys_neither_use_up_a_pass_nor_leave_payments_unchecked(level: int) -> None:
+    banks = Banks([0, 0, 0], level, block_transactions_max=8)
     payments = [banks.pays(0, 1, 1) for _ in range(16)]
     banks.play(*payments[:8])
     banks.play(*payments[8:])
@@ -110,25 +116,28 @@ def test_new_keys_neither_use_up_a_pass_nor_leave_payments_unchecked() -> None:
     assert len({each.keys for each in banks.queue(0)}) == 1
 
 
-def test_adding_a_key_keeps_the_payments_that_the_remaining_key_signed() -> None:
-    banks = Banks([0, 0])
+@BOTH_VERSIONS
+def test_adding_a_key_keeps_the_payments_that_the_remaining_key_signed(level: int) -> None:
+    banks = Banks([0, 0], level)
     banks.play(payment := banks.pays(0, 1, 5))
     keys = tuple(sorted((key_of("bank 0"), key_of("new"))))
     banks.play(banks.says(ReplaceKeys, 0, holder=banks.roots[0], keys=keys, threshold=1))
     assert banks.settled_by(banks.funds(0, 5)) == [payment.id]
 
 
-def test_new_keys_stop_a_payment_that_the_same_block_funds() -> None:
-    banks = Banks([0, 0])
+@BOTH_VERSIONS
+def test_new_keys_stop_a_payment_that_the_same_block_funds(level: int) -> None:
+    banks = Banks([0, 0], level)
     banks.play(banks.pays(0, 1, 5))
     rekey = banks.says(ReplaceKeys, 0, holder=banks.roots[0], keys=(key_of("new"),), threshold=1)
     assert reason_of(banks.play(rekey, banks.funds(0, 5))[-1]) is RejectReason.REVOKED
     assert banks.balances() == [5, 0]
 
 
-def test_a_payee_counts_only_the_queued_payments_that_settle() -> None:
+@BOTH_VERSIONS
+def test_a_payee_counts_only_the_queued_payments_that_settle(level: int) -> None:
     """The payment to carol is accepted, and then dropped because its cover is refused."""
-    s = Queueing(6)
+    s = Queueing(level)
     once = row("received_count", 1, Period.DAY)
     s.expect(
         s.limits(s.birch, once, holder=s.carol),
@@ -204,8 +213,9 @@ def test_empty_queues_cost_one_record_read(monkeypatch: pytest.MonkeyPatch) -> N
     assert sorted(reads[6]) == sorted([*reads[5], b"queues"])
 
 
-def test_a_netted_credit_that_covers_a_blocked_amount_releases_the_payees_queue() -> None:
-    s = Queueing(6)
+@BOTH_VERSIONS
+def test_a_netted_credit_that_covers_a_blocked_amount_releases_the_payees_queue(level: int) -> None:
+    s = Queueing(level)
     block = s.restrict(s.birch, s.bob, RestrictionFlag.BLOCK_AMOUNT, amount_minor=LARGE)
     waiting, cover = s.queue(s.bob, s.carol, LARGE), s.queue(s.alice, s.bob, 2 * LARGE)
     s.expect((waiting, UNFUNDED), (cover, UNFUNDED), block)
@@ -214,8 +224,9 @@ def test_a_netted_credit_that_covers_a_blocked_amount_releases_the_payees_queue(
     assert s.ends(cover, waiting) == ["SETTLED", "SETTLED"]
 
 
-def test_raising_a_payees_limit_releases_the_gridlock_that_it_caused() -> None:
-    s = Queueing(6)
+@BOTH_VERSIONS
+def test_raising_a_payees_limit_releases_the_gridlock_that_it_caused(level: int) -> None:
+    s = Queueing(level)
     ring = s.queue(s.alice, s.bob, LARGE), s.queue(s.bob, s.alice, LARGE)
     s.run(s.limits(s.birch, row("received_amount", 1), holder=s.bob), *ring)
     s.run()

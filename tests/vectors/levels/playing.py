@@ -48,7 +48,15 @@ from tallystick.network.wire.transactions import (
     TwoAbove,
 )
 from tests.deciding import money_of
-from tests.vectors.levels import authority, budgets, controls, instructions, queues, seeds
+from tests.vectors.levels import (
+    authority,
+    budgets,
+    controls,
+    instructions,
+    queues,
+    seeds,
+    settlement,
+)
 from tests.vectors.levels.play import (
     ALDER,
     BIRCH,
@@ -365,6 +373,7 @@ PLAYS = {
         *authority.SCENES,
         *instructions.SCENES,
         *queues.SCENES,
+        *settlement.SCENES,
         *seeds.SCENES,
         *budgets.SCENES,
     ),

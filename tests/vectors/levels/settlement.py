@@ -1,15 +1,17 @@
 """The scenes about interbank payments and netting that level 7 adds to the golden history."""
 
 from tallystick.contracts.aml.rule_outcome import HOLD
+from tallystick.network.proofs.queue_records import QUEUED_ASSETS_KEY
 from tallystick.network.wire.transactions import NO_ACCOUNT, Redeem, Ruling
+from tallystick.network.wire.transactions.controls import Period
 from tallystick.network.wire.transactions.instructions import InstructionOption, ResolveAction
 from tallystick.network.wire.transactions.queues import BusinessDay
 from tests.ledger_actions import row
 from tests.vectors.levels.controls import HELD
 from tests.vectors.levels.instructions import AUTHORIZED, COMMITTED, MAY_HOLD
 from tests.vectors.levels.play import Play
-from tests.vectors.levels.queues import LARGE, UNFUNDED, Queueing
-from tests.vectors.levels.scenario import DAY_MS, Step
+from tests.vectors.levels.queues import LARGE, TIMED, UNFUNDED, Queueing
+from tests.vectors.levels.scenario import DAY_MS, FUNDS_MINOR, Step
 
 BLOCKED, CLOSED = "BLOCKED_BY_QUEUE", "BUSINESS_DAY_CLOSED"
 
@@ -124,4 +126,54 @@ def closed_day(play: Play) -> None:
     s.skip_to(second.close_ms)
 
 
-SCENES = (urgent_queue, closed_day)
+def separate_groups(play: Play) -> None:
+    """Cover a pair beside stuck payments, a payee's limit, and a cycle that only a search finds."""
+    s = Queueing(play)
+    due_ms = s.now_ms + 10_000
+    times = {"earliest_ms": due_ms, "settle_by_ms": due_ms + 20_000}
+    # Alice always pays one cent more than Bob, and neither has any funds.
+    s.expect(s.transfer(s.alice, s.savings, FUNDS_MINOR), s.transfer(s.bob, s.carol, FUNDS_MINOR))
+    stuck = [
+        s.queue(payer, payee, LARGE * (2 + number % 5) + (payer == s.alice), **times)
+        for number in range(17)
+        for payer, payee in ((s.alice, s.bob), (s.bob, s.alice))
+    ]
+    hidden = s.queue(s.alice, s.bob, 77, **times), s.queue(s.bob, s.alice, 77, **times)
+    amount_minor = 1 + max(s.balance(s.alder), s.balance(s.central))
+    pair = [
+        s.queue(payer, payee, amount_minor, **times)
+        for payer, payee in ((s.alder, s.central), (s.central, s.alder))
+    ]
+    unfunded = s.queue(s.bob, s.alder, amount_minor, **times)
+    limit = s.limits(s.alder, row("received_amount", amount_minor, Period.DAY), holder=s.alder)
+    s.run(limit, *stuck, *hidden, unfunded, *pair)
+    s.skip_to(due_ms)
+    s.run()
+    assert s.ends(*pair, *hidden, unfunded, stuck[0]) == [*["SETTLED"] * 4, None, None]
+    s.skip_to(due_ms + 20_001)
+    s.expect(s.limits(s.alder, holder=s.alder))
+    assert s.record(QUEUED_ASSETS_KEY) is None
+
+
+def long_close(play: Play) -> None:
+    """Cover a last netting of several blocks, which leaves a payment that preceded its day."""
+    s = Queueing(play)
+    s.expect((earlier := s.queue(s.bob, s.carol, 99 * LARGE), UNFUNDED))
+    day = short_day(s, s.now_ms, later=2)
+    s.expect(s.calendar(s.central, day))
+    chain = [s.queue(s.alice, s.bob, LARGE) for _ in range(33)]
+    onward, left = s.queue(s.bob, s.carol, 30 * LARGE), s.queue(s.bob, s.carol, 8 * LARGE)
+    s.run(*chain, onward, left)
+    s.skip_to(day.close_ms)
+    s.expect(s.issue(s.alice, 33 * LARGE))
+    assert s.ends(chain[-1], onward) == ["SETTLED", None]
+    s.expect(
+        (s.transfer(s.alice, s.bob, 1), "NOT_PERMITTED"),
+        (tomorrow := s.queue(s.alice, s.bob, 1), TIMED),
+    )
+    assert s.ends(onward, left, earlier, tomorrow) == ["SETTLED", "UNSETTLED_AT_CLOSE", None, None]
+    s.expect(s.resolve(s.bob, earlier, ResolveAction.CANCEL))
+    assert s.end_of(tomorrow) == "SETTLED"
+
+
+SCENES = (urgent_queue, closed_day, separate_groups, long_close)

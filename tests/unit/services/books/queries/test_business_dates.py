@@ -5,6 +5,7 @@ from itertools import pairwise
 from zoneinfo import ZoneInfo
 
 import pytest
+from msgspec.structs import replace
 
 from tallystick.network.proofs.business_calendar import NO_CALENDAR
 from tallystick.network.wire.transactions.queues import date_of
@@ -26,7 +27,7 @@ from tallystick.services.books.read_snapshot import Books
 from tallystick.services.books.statement_proofs import past_heights
 from tallystick.services.books.time_zones import UTC
 from tallystick.services.books.visibility import Viewer
-from tests.books.ledgers import ALDER, Town
+from tests.books.ledgers import ALDER, CEDAR, Town
 from tests.books.queues import MILLION, QueueTown, at, business_day, queue_town
 
 BANK = Viewer("Alder Bank", participant=ALDER)
@@ -132,3 +133,47 @@ async def test_a_date_that_has_ended_never_changes(database, zone):
         await database.write(writer.write, [block])
         await Books(database, ledger.genesis).ask(check)
     assert set(dates[:12]) <= ended.keys()
+
+
+def long_close_town() -> QueueTown:
+    """Return a level 7 network whose last netting on Monday takes two blocks.
+
+    Tuesday opens at Monday's close. One payment was queued before the calendar, and stays.
+    """
+    network = QueueTown()
+    ledger, alder, birch, cedar = network.town, network.alder, network.birch, network.cedar
+    ledger.raise_level(7)
+    network.seal("earlier", network.pays("earlier", cedar, alder, 900))
+    network.seal("set", network.sets(business_day(5), replace(business_day(6), open_ms=at(5, 18))))
+    inflow = [network.pays("inflow", alder, birch, 1) for _ in range(33)]
+    ledger.seal(*inflow, network.pays("onward", birch, cedar, 33))
+    network.wait(5, 18)
+    ledger.seal(ledger.issues(alder, 33 * MILLION, "USD"))
+    network.seal("onward_netted")
+    ledger.seal()
+    return network
+
+
+@pytest.mark.parametrize("batch", [1, 2, 100])
+async def test_day_lasts_until_its_last_netting_has_ended(database, batch):
+    network, writer = long_close_town(), BlockWriter()
+    ledger, last_height = network.town, network.places["onward_netted"].height
+    assert len(network.queue(CEDAR)) == 1
+    await database.write(initialize_books, ledger.genesis)
+
+    def check(snapshot):
+        height, monday = snapshot.as_of.height, business_period(snapshot, "USD", MONDAY, UTC)
+        assert (monday.last_height, monday.has_ended) == (
+            min(height, last_height),
+            height >= last_height,
+        )
+        expected = MONDAY if height <= last_height else TUESDAY
+        assert business_date(snapshot, "USD", height, UTC) == expected
+        assert all(
+            day.close_ms % 3_600_000 == 0
+            for day in business_days(snapshot, "USD", MONDAY, date.max)
+        )
+
+    for first in range(0, len(ledger.blocks), batch):
+        await database.write(writer.write, ledger.blocks[first : first + batch])
+        await Books(database, ledger.genesis).ask(check)

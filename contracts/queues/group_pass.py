@@ -1,0 +1,438 @@
+"""The netting pass of protocol level 7, which gives groups of debtors their turns.
+
+A turn has two parts. `netting.choose` looks for the most valuable set among the group's candidates.
+`cycles` then searches all of its payments, for the debtors that have waited longest. The payments
+that a pass settles are adjacent in the block's outcomes and move their funds as one step.
+`tallystick.contracts.queues.rotation` decides when a pass runs.
+"""
+
+from bisect import bisect_left
+from collections import Counter
+from collections.abc import Collection, Mapping, Sequence
+from functools import partial
+from typing import Final
+
+from msgspec.structs import replace
+
+from tallystick.contracts import pending
+from tallystick.contracts.aml.controls import Credit
+from tallystick.contracts.clearance import is_debit_stopped
+from tallystick.contracts.pending import Pending
+from tallystick.contracts.queues import netting
+from tallystick.contracts.queues.admission import key_fingerprint
+from tallystick.contracts.queues.candidates import share_out
+from tallystick.contracts.queues.cycles import (
+    CYCLE_PAYMENTS_MAX,
+    INDEX_STEPS,
+    CycleSearch,
+    debtor_steps_max,
+)
+from tallystick.contracts.queues.groups import Queues, drop_unfundable, split_into_groups
+from tallystick.contracts.queues.netting import Obligation
+from tallystick.contracts.queues.pass_budget import (
+    OUTCOME_STEPS,
+    PAYEE_STEPS,
+    REWRITE_STEPS,
+    RULE_WORK,
+    Allowance,
+    PassBudget,
+)
+from tallystick.contracts.queues.queue_pass import QueuePass
+from tallystick.contracts.queues.queue_view import QueueView
+from tallystick.contracts.state import WorkingSet
+from tallystick.network.proofs.queue_records import TURNS_MODULUS, QueuedDebtor2, QueueEntry
+from tallystick.network.proofs.receipts import Cause
+from tallystick.network.wire.errors import invariant
+from tallystick.network.wire.reason_codes import RejectReason
+
+_CYCLE_SHARE: Final = 8
+"""If a group has more payments than outcomes, cycles get at least one in this many outcomes."""
+_ROUNDS_MAX: Final = 8
+"""The most turns that a debtor gets after a change, to vary its group's candidates."""
+_RECHECK_TURNS: Final = 8
+"""The turns that a debtor gets after a change, while it has payments whose keys are unchecked."""
+
+
+class GroupPass(QueuePass):
+    """A pass over one asset. The attributes describe what it has done so far.
+
+    Debtors are numbered by their position in `debtors`. The next number stands for every payee
+    whose credits fund nothing.
+    """
+
+    def __init__(
+        self,
+        working: WorkingSet,
+        asset: str,
+        debtors: Sequence[QueuedDebtor2],
+        steps_max: int,
+        outcomes_max: int,
+    ) -> None:
+        super().__init__(working, asset, outcomes_max)
+        self._debtors, self._steps_max = debtors, steps_max
+        self._depths: Counter[int] = Counter()
+        for row in debtors:
+            self._depths[row.bank] += row.payments
+        self._entries: list[QueueEntry] = []
+        """The payments that can settle now. `_payments` has each at the same position."""
+        self._payments: list[Obligation] = []
+        self._funds = [0] * (len(debtors) + 1)
+        self._payee_rules: dict[int, int] = {}
+        """The debtors that can refuse a credit, each with its number of rules."""
+        self._payee_work_left = 0
+        """What the current turn can still spend on payees outside its group."""
+        self._waiting_for_funds: set[bytes] = set()
+        """The debtors that a credit can help, including those with a blocked amount."""
+        self._unchecked: list[QueueEntry] = []
+        """The payments that are overdue, or whose debtor has new keys."""
+        self._settling: dict[int, Pending] = {}
+        self.banks_rewritten: set[int] = set()
+        self.banks_read: set[int] = set()
+        self.served: dict[bytes, QueuedDebtor2] = {}
+        """The new summary of each account that has had its turn."""
+        self.steps = 0
+        self.is_final = False
+        """Whether another pass over the resulting state is certain to do nothing."""
+        self.has_rechecked = False
+
+    @property
+    def settled(self) -> int:
+        return len(self._settling)
+
+    def net(self, budget: PassBudget, due_ms: int, waiting: Sequence[int], number: int) -> None:
+        """Settle payments that were due at `due_ms`, in pass `number` of the asset.
+
+        `waiting` has the debtors that need a turn. The first one gets it if the pass has its whole
+        budget.
+        """
+        read_queue = partial(self._working.queues.entries, asset=self._asset)
+        view = QueueView(self._debtors, read_queue, budget.reading_steps)
+        view.select([self._debtors[debtor] for debtor in waiting])
+        self.steps += view.steps
+        self.banks_read, self.is_final = view.banks, view.is_complete
+        self._load_payments(due_ms)
+        first = waiting[0]
+        eligible = [
+            debtor
+            for debtor in waiting
+            if debtor == first or view.has_cycles_of(self._debtors[debtor].bank)
+        ]
+        rounds = self._serve_groups(budget, eligible)
+        for position, payment in sorted(self._settling.items()):
+            moved = (self._entries[position].amount_minor,)
+            pending.settle(self._working, payment, Cause.FUNDED, moved)
+        unchecked = {entry.debtor for entry in self._unchecked}
+        for debtor, turns in rounds.items():
+            row, windows = self._debtors[debtor], view.windows if debtor == first else 0
+            turns = max(turns, windows + 1, _RECHECK_TURNS * (row.account in unchecked))
+            self.served[row.account] = replace(
+                row,
+                last_pass=number,
+                turns=(row.turns + 1) % TURNS_MODULUS,
+                window=(row.window + 1) % (windows + 1),
+                turns_left=(row.turns_left or turns) - 1,
+            )
+        self._recheck_payments()
+
+    # -- Reading -----------------------------------------------------------------------------------
+
+    def _load_payments(self, due_ms: int) -> None:
+        queues = {
+            debtor: self._load_queue(debtor, due_ms)
+            for debtor, row in enumerate(self._debtors)
+            if row.bank in self.banks_read
+        }
+        self._entries = [entry for queue in queues.values() for entry in queue]
+        numbers = {queue[0].debtor: debtor for debtor, queue in queues.items() if queue}
+        controls, outside = self._working.controls, len(self._debtors)
+        ruled = [account for account in numbers if controls.can_refuse(account, self._asset)]
+        self._payee_rules = {numbers[account]: self._count_rules(account) for account in ruled}
+        refused_from = self._find_refused_amounts(ruled)
+        self._payments = [
+            Obligation(
+                numbers[entry.debtor],
+                outside
+                if refused_from and 0 < refused_from.get(entry.creditor, 0) <= entry.amount_minor
+                else numbers.get(entry.creditor, outside),
+                entry.amount_minor,
+                entry.priority > 0,
+            )
+            for entry in self._entries
+        ]
+
+    def _load_queue(self, debtor: int, due_ms: int) -> list[QueueEntry]:
+        """Note a debtor's funds, and return its payments that can settle."""
+        working, row = self._working, self._debtors[debtor]
+        account, now_ms = self._account(row.account), working.time_ms
+        keys, due, is_interrupted = key_fingerprint(account), [], False
+        for entry in working.queues.entries(row.bank, self._asset):
+            if entry.debtor != row.account:
+                continue
+            if entry.settle_by_ms < now_ms:
+                self._unchecked.append(entry)
+            elif entry.keys != keys:
+                self._unchecked.append(entry)
+                is_interrupted = True  # later payments must not overtake this one
+            elif entry.from_ms <= due_ms and not is_interrupted:
+                due.append(entry)
+        if is_debit_stopped(working, row.account, self._asset, account.balance(self._asset), False):
+            self._waiting_for_funds.add(row.account)
+            return []
+        self._funds[debtor] = self._spendable_minor(row.account)
+        return due
+
+    def _count_rules(self, payee: bytes) -> int:
+        """Return the payee's rows for incoming payments. A restriction alone counts as one."""
+        profile = self._working.controls.profiles[payee, self._asset]
+        return 0 if profile is None else max(1, len(profile.rules.incoming))
+
+    def _find_refused_amounts(self, payees: Collection[bytes]) -> dict[bytes, int]:
+        """Return the lowest queued amount that each payee refuses even as its only credit."""
+        amounts: dict[bytes, set[int]] = {payee: set() for payee in payees}
+        for entry in self._entries if payees else ():
+            if entry.creditor in amounts:
+                amounts[entry.creditor].add(entry.amount_minor)
+        refused_from = {}
+        for payee, unsorted in amounts.items():
+            ascending = sorted(unsorted)
+            accepted = bisect_left(ascending, True, key=partial(self._is_refused, payee))
+            if accepted < len(ascending):
+                refused_from[payee] = ascending[accepted]
+        return refused_from
+
+    def _is_refused(self, payee: bytes, amount_minor: int) -> bool:
+        credit = Credit(b"", payee, self._asset, amount_minor)
+        return bool(self._working.controls.refused_among([credit]))
+
+    # -- Turns -------------------------------------------------------------------------------------
+
+    def _serve_groups(self, budget: PassBudget, eligible: Sequence[int]) -> dict[int, int]:
+        """Serve the first debtor's group, and then the others that fit, smallest first.
+
+        Returns the debtors that have had their turn, each with the turns that show it to be stuck.
+        """
+        queues = drop_unfundable(self._funds, self._payments)
+        self._waiting_for_funds.update([self._debtors[debtor].account for debtor in queues])
+        rounds = {debtor: 1 for debtor in eligible if debtor not in queues}
+        ranks = {debtor: rank for rank, debtor in enumerate(eligible)}
+        groups = split_into_groups(self._payments, queues)
+        groups.sort(key=lambda group: (eligible[0] not in group, sum(map(len, group.values()))))
+        outcomes_max, payee_work = self._room, 0
+        for group in groups:
+            order = sorted(group.keys() & ranks.keys(), key=ranks.__getitem__)
+            if not order:
+                self.is_final = False
+                continue
+            allowance = self._allowance_of(budget, group)
+            allowance = allowance._replace(outcomes=min(allowance.outcomes, outcomes_max))
+            steps_left = self._steps_max - self.steps - budget.upkeep_steps
+            fits = allowance.steps <= steps_left and allowance.outcomes <= self._room
+            if fits and payee_work < budget.payee_work:
+                self._payee_work_left = budget.payee_work
+                rounds |= self._serve_group(group, order, allowance)
+                payee_work += budget.payee_work - self._payee_work_left
+            else:
+                self.is_final = False
+        return rounds
+
+    def _allowance_of(self, budget: PassBudget, group: Queues) -> Allowance:
+        payments = sum(map(len, group.values()))
+        banks = {self._debtors[debtor].bank for debtor in group}
+        return budget.allowance(
+            payments,
+            sum([self._depths[bank] for bank in banks]),
+            INDEX_STEPS * payments + debtor_steps_max(self._payments, group),
+            max([self._payee_rules.get(debtor, 0) for debtor in group]),
+        )
+
+    def _serve_group(
+        self, group: Queues, order: Sequence[int], allowance: Allowance
+    ) -> Mapping[int, int]:
+        steps_before, room_before = self.steps, self._room
+        candidates_max = allowance.outcomes
+        if candidates_max < sum(map(len, group.values())):
+            candidates_max -= candidates_max // _CYCLE_SHARE
+        turn = max([self._debtors[debtor].turns for debtor in group])
+        candidates, rounds = share_out(
+            list(group.values()), candidates_max, turn, lambda at: self._payments[at].is_ordered
+        )
+        loaded = self._load_outside_payees(group, candidates)
+        chosen, certain, is_exact = self._choose(group, loaded, allowance.choosing_steps)
+        self._commit(chosen, certain, group)
+        if is_exact and rounds == 1 and len(loaded) == len(candidates):
+            searched = list(order)
+        else:
+            self.is_final = False
+            steps_end = steps_before + allowance.steps
+            room_end = room_before - allowance.outcomes
+            searched = self._settle_cycles(group, set(chosen), order, steps_end, room_end)
+        return dict.fromkeys(searched, min(rounds, _ROUNDS_MAX))
+
+    def _load_outside_payees(self, group: Queues, candidates: Sequence[int]) -> list[int]:
+        """Return the candidates, less those whose payee the turn cannot afford to load."""
+        loaded, interrupted = [], set()
+        for position in candidates:
+            debtor, creditor, _, is_ordered = self._payments[position]
+            if debtor in interrupted:
+                continue
+            if creditor in group or self._payee_work_left > 0:
+                loaded.append(position)
+                self._load_payee(group, position)
+            elif is_ordered:
+                interrupted.add(debtor)
+        return loaded
+
+    def _load_payee(self, group: Queues, position: int) -> None:
+        if self._payments[position].creditor not in group:
+            working, payee = self._working, self._entries[position].creditor
+            work_before = working.meter.work
+            working.controls.preload(payee)
+            rule_work = RULE_WORK * self._count_rules(payee)
+            self._payee_work_left -= working.meter.work - work_before + rule_work
+
+    def _choose(
+        self, group: Queues, candidates: Sequence[int], steps_max: int
+    ) -> tuple[list[int], set[int], bool]:
+        """Return the chosen payments, those of them that fund others, and whether none is better.
+
+        Only a credit that its payee is certain to accept can fund a payment. The payees' limits
+        are tested against the chosen set, so a payment that cannot settle never uses them up.
+        """
+        certain = {at for at in candidates if self._payments[at].creditor in group}
+        if self._payee_rules.keys().isdisjoint(group):
+            chosen, is_exact = self._solve(group, candidates, certain, steps_max)
+            return chosen, certain, is_exact
+        steps_max = (steps_max - PAYEE_STEPS * len(candidates)) // 2
+        chosen, is_exact = self._solve(group, candidates, certain, steps_max)
+        funding = [position for position in chosen if position in certain]
+        self.steps += PAYEE_STEPS * len(funding)
+        if refused := self._refused_among(funding):
+            certain, is_exact = set(funding) - refused, False
+            chosen, _ = self._solve(group, candidates, certain, steps_max)
+        return chosen, certain, is_exact
+
+    def _solve(
+        self, group: Queues, candidates: Sequence[int], certain: set[int], steps_max: int
+    ) -> tuple[list[int], bool]:
+        numbers = {debtor: number for number, debtor in enumerate(group)}
+        payments = []
+        for position in candidates:
+            debtor, creditor, amount_minor, is_ordered = self._payments[position]
+            payee = numbers[creditor] if position in certain else len(numbers)
+            payments.append(Obligation(numbers[debtor], payee, amount_minor, is_ordered))
+        funds = [*(self._funds[debtor] for debtor in group), 0]
+        choice = netting.choose(funds, payments, steps_max)
+        self.steps += choice.steps
+        return [candidates[index] for index in choice.payments], choice.is_final
+
+    def _settle_cycles(
+        self, group: Queues, ended: set[int], order: Sequence[int], steps_end: int, room_end: int
+    ) -> list[int]:
+        """Settle the cycles of as many debtors as the allowance covers, and return the debtors."""
+        remaining = {
+            debtor: [position for position in queue if position not in ended]
+            for debtor, queue in group.items()
+        }
+        search = CycleSearch(self._funds, self._payments, remaining)
+        banks = {self._debtors[debtor].bank for debtor in group} - self.banks_rewritten
+        steps_end -= debtor_steps_max(self._payments, group)
+        steps_end -= REWRITE_STEPS * sum([self._depths[bank] for bank in banks])
+        self._payee_work_left = max(self._payee_work_left, 1)
+        searched: list[int] = []
+        outcomes = 0
+        steps_left = steps_end - self.steps
+        outcomes_max = self._room - room_end
+        for debtor in order:
+            affordable = (steps_left - search.steps) // OUTCOME_STEPS
+            room = min(outcomes_max, affordable) - outcomes
+            if searched and room < min(CYCLE_PAYMENTS_MAX, outcomes_max or 1):
+                break
+            searched.append(debtor)
+            for cycle in search.find_cycles(debtor):
+                if len(cycle) > room or (len(cycle) == 1 and self._payee_work_left <= 0):
+                    break
+                room, outcomes = room - len(cycle), outcomes + len(cycle)
+                if len(cycle) == 1:
+                    self._load_payee(group, cycle[0])
+                    self._commit(cycle, (), group)
+                elif not self._refused_among(cycle):
+                    self._commit(cycle, cycle, group)
+        self.steps += search.steps
+        return searched
+
+    def _refused_among(self, positions: Sequence[int]) -> set[int]:
+        due = [self._credit(self._entries[position]) for position in positions]
+        return {positions[index] for index in self._working.controls.refused_among(due)}
+
+    def _commit(self, positions: Sequence[int], certain: Collection[int], group: Queues) -> None:
+        """Mark a valid set for settlement. Reject those of it that their payee refuses."""
+        # The certain credits come first, so that no other payment uses up their payees' limits.
+        for position in sorted(positions, key=lambda position: position not in certain):
+            entry, payment = self._entries[position], self._payments[position]
+            stored = self._pending(entry)
+            self.steps += self._ending_steps(self._debtors[payment.debtor].bank)
+            self.banks_rewritten.add(self._debtors[payment.debtor].bank)
+            if not self._working.controls.admit([self._credit(entry)], stored.record.digest):
+                invariant(position not in certain, "a payee refused a credit that funds a payment")
+                self._reject(stored, Cause.FUNDED, RejectReason.DECLINED)
+                self.is_final = False
+                continue
+            self._room -= 1
+            self._settling[position] = stored
+            self._funds[payment.debtor] -= payment.amount_minor
+            if payment.creditor in group:
+                self._funds[payment.creditor] += payment.amount_minor
+            elif entry.creditor in self._waiting_for_funds:
+                self.is_final = False
+
+    # -- Payments that cannot settle ---------------------------------------------------------------
+
+    def _recheck_payments(self) -> None:
+        """Check overdue and re-keyed payments with the steps that are left, the banks in turn."""
+        by_bank: dict[int, list[QueueEntry]] = {}
+        for entry in self._unchecked:
+            by_bank.setdefault(self._account(entry.debtor).participant, []).append(entry)
+        self.is_final &= not by_bank
+        banks = sorted(by_bank)
+        start = self._working.height % (len(banks) or 1)
+        for bank in banks[start:] + banks[:start]:
+            for entry in by_bank[bank]:
+                if not self._try_charge_ending(bank):
+                    return
+                self._recheck(entry)
+                self.has_rechecked = True
+
+    def end_day(self, close_ms: int, spared_height: int) -> None:
+        """Reject the payments that were due before the close, as far as the steps go.
+
+        Those that were queued at or before `spared_height` move to the next day instead.
+        """
+        queues = self._working.queues
+        for bank in sorted({row.bank for row in self._debtors if row.oldest_ms < close_ms}):
+            if not self._can_end_payment_of(bank):
+                return
+            for entry in queues.entries(bank, self._asset):
+                if entry.from_ms >= close_ms:
+                    continue
+                if not self._try_charge_ending(bank):
+                    return
+                payment = self._pending(entry)
+                if payment.record.height <= spared_height:
+                    self._room -= 1
+                    queues.edit(bank, self._asset).update(replace(entry, from_ms=close_ms))
+                else:
+                    self._reject(payment, Cause.DAY_CLOSED, RejectReason.UNSETTLED_AT_CLOSE)
+
+    def _ending_steps(self, bank: int) -> int:
+        rewriting_steps = 0 if bank in self.banks_rewritten else REWRITE_STEPS * self._depths[bank]
+        return OUTCOME_STEPS + rewriting_steps
+
+    def _can_end_payment_of(self, bank: int) -> bool:
+        return self._room > 0 and self.steps + self._ending_steps(bank) <= self._steps_max
+
+    def _try_charge_ending(self, bank: int) -> bool:
+        if not self._can_end_payment_of(bank):
+            return False
+        self.steps += self._ending_steps(bank)
+        self.banks_rewritten.add(bank)
+        return True

@@ -1,0 +1,93 @@
+"""Drops the payments that cannot settle, and splits the rest into groups that net separately.
+
+Like `netting`, this module knows nothing about the ledger. Its work is linear in the number of
+payments, apart from sorting.
+"""
+
+from collections.abc import Iterable, Mapping, Sequence
+from typing import TypeAlias
+
+from tallystick.contracts.queues.netting import SEARCH_PAYMENTS_MAX, Obligation
+
+Queues: TypeAlias = dict[int, list[int]]
+"""The positions of each debtor's payments, in queue order."""
+
+_Graph: TypeAlias = Mapping[int, Sequence[int]]
+
+
+def drop_unfundable(funds: Sequence[int], payments: Sequence[Obligation]) -> Queues:
+    """Return the payments that their debtor could make if it received all the others that remain.
+
+    Dropping a payment lowers its creditor's ceiling, which can drop further payments.
+    """
+    ceilings, ordered_totals = list(funds), [0] * len(funds)
+    needs: dict[int, list[tuple[int, int]]] = {}
+    for position, (debtor, creditor, amount_minor, is_ordered) in enumerate(payments):
+        ceilings[creditor] += amount_minor
+        needs.setdefault(debtor, []).append((ordered_totals[debtor] + amount_minor, position))
+        if is_ordered:
+            ordered_totals[debtor] += amount_minor
+    for debtor_needs in needs.values():
+        debtor_needs.sort()
+    unchecked = set(needs)
+    while unchecked:  # the result is the same in any order
+        debtor = unchecked.pop()
+        debtor_needs = needs[debtor]
+        while debtor_needs and debtor_needs[-1][0] > ceilings[debtor]:
+            _, creditor, amount_minor, _ = payments[debtor_needs.pop()[1]]
+            ceilings[creditor] -= amount_minor
+            if creditor in needs:
+                unchecked.add(creditor)
+    return {
+        debtor: sorted([position for _, position in debtor_needs])
+        for debtor, debtor_needs in needs.items()
+        if debtor_needs
+    }
+
+
+def split_into_groups(payments: Sequence[Obligation], queues: Queues) -> list[Queues]:
+    """Return the queues of each group, with its debtors in ascending order.
+
+    A group is a connected set of debtors if the exact search can solve it. A larger set is split
+    into its strongly connected components. Otherwise a bank could join every gridlock, and
+    disable its exact search, by queueing one cent to a member.
+    """
+    payees = {
+        debtor: sorted({payments[position].creditor for position in queue} & queues.keys())
+        for debtor, queue in queues.items()
+    }
+    payers: dict[int, list[int]] = {debtor: [] for debtor in queues}
+    for debtor, creditors in payees.items():
+        for creditor in creditors:
+            payers[creditor].append(debtor)
+    neighbours = {debtor: payees[debtor] + payers[debtor] for debtor in queues}
+    groups = []
+    for connected in _traverse(neighbours, sorted(queues)):
+        if sum([len(queues[debtor]) for debtor in connected]) <= SEARCH_PAYMENTS_MAX:
+            groups.append(connected)
+        else:
+            # This is Kosaraju's algorithm.
+            finished = [debtor for tree in _traverse(payees, connected) for debtor in tree]
+            groups += _traverse(payers, reversed(finished))
+    return [{debtor: queues[debtor] for debtor in sorted(group)} for group in groups]
+
+
+def _traverse(graph: _Graph, roots: Iterable[int]) -> list[list[int]]:
+    """Search depth first from each root that is still unvisited. Return each tree in postorder."""
+    visited: set[int] = set()
+    trees = []
+    for root in roots:
+        if root in visited:
+            continue
+        visited.add(root)
+        tree, path = [], [(root, iter(graph[root]))]
+        while path:
+            for successor in path[-1][1]:
+                if successor not in visited:
+                    visited.add(successor)
+                    path.append((successor, iter(graph[successor])))
+                    break
+            else:
+                tree.append(path.pop()[0])
+        trees.append(tree)
+    return trees

@@ -1,0 +1,61 @@
+"""What every version of the netting pass does with a single queued payment."""
+
+from msgspec.structs import replace
+
+from tallystick.contracts import pending
+from tallystick.contracts.aml.controls import Credit
+from tallystick.contracts.authorization import meets_threshold
+from tallystick.contracts.pending import Pending
+from tallystick.contracts.queues.admission import key_fingerprint
+from tallystick.contracts.state import Account, WorkingSet
+from tallystick.network.proofs.pending_records import pending_key
+from tallystick.network.proofs.queue_records import QueueEntry
+from tallystick.network.proofs.receipts import Cause
+from tallystick.network.wire.errors import present
+from tallystick.network.wire.reason_codes import RejectReason
+
+
+class QueuePass:
+    """The base of a pass over one asset, which can end `outcomes_max` payments."""
+
+    def __init__(self, working: WorkingSet, asset: str, outcomes_max: int) -> None:
+        self._working, self._asset = working, asset
+        self._room = outcomes_max
+
+    def _recheck(self, entry: QueueEntry) -> bool:
+        """Check a payment that is overdue or whose debtor has new keys. Return whether it stays."""
+        payment, debtor = self._pending(entry), self._account(entry.debtor)
+        if entry.settle_by_ms < self._working.time_ms:
+            self._room -= 1
+            pending.expire(self._working, payment)
+            return False
+        if not meets_threshold(debtor, payment.instruction.witnesses):
+            self._reject(payment, Cause.CANCELLED, RejectReason.REVOKED)
+            return False
+        # This takes as long as an outcome, so it uses the same budget.
+        self._room -= 1
+        checked = replace(entry, keys=key_fingerprint(debtor))
+        self._working.queues.edit(debtor.participant, self._asset).update(checked)
+        return True
+
+    def _reject(self, payment: Pending, cause: Cause, reason: RejectReason) -> None:
+        self._room -= 1
+        pending.reject(self._working, payment, cause, reason)
+
+    def _spendable_minor(self, account_id: bytes) -> int:
+        profile = self._working.controls.profiles[account_id, self._asset]
+        blocked_minor = 0 if profile is None else profile.blocked_minor
+        return self._account(account_id).balance(self._asset) - blocked_minor
+
+    def _account(self, account_id: bytes) -> Account:
+        return present(
+            self._working.accounts[account_id], "the payer of a queued payment is missing"
+        )
+
+    def _pending(self, entry: QueueEntry) -> Pending:
+        key = pending_key(self._account(entry.debtor).participant, entry.debtor, entry.id)
+        record = pending.record_at(self._working, key)
+        return pending.opened(key, present(record, "a queued payment has no pending record"))
+
+    def _credit(self, entry: QueueEntry) -> Credit:
+        return Credit(entry.debtor, entry.creditor, self._asset, entry.amount_minor)

@@ -1,0 +1,103 @@
+"""Selects the queues that a level 7 pass reads, if it cannot read them all.
+
+The pass reads the queue of the debtor whose turn it is, and follows its payments to every debtor
+that they can reach. Unrelated queues, however long, therefore never split a gridlock. If even those
+are too many, the debtor's later turns read its queue with each pair of sections of the others, so
+that any three queues are read together once.
+"""
+
+from collections import Counter, deque
+from collections.abc import Callable, Iterable, Sequence
+from itertools import combinations, islice
+from math import comb
+
+from tallystick.contracts.queues.pass_budget import ACCOUNT_STEPS, FULL_QUEUE_STEPS, READ_STEPS
+from tallystick.network.proofs.queue_records import QueuedDebtor2, QueueEntry
+
+
+class QueueView:
+    """The queues of one pass."""
+
+    def __init__(
+        self,
+        debtors: Sequence[QueuedDebtor2],
+        read_queue: Callable[[int], Sequence[QueueEntry]],
+        steps_max: int,
+    ) -> None:
+        self._read_queue, self._steps_max = read_queue, steps_max
+        self._bank_of = {row.account: row.bank for row in debtors}
+        self._costs: Counter[int] = Counter()
+        for row in debtors:
+            self._costs[row.bank] += ACCOUNT_STEPS + READ_STEPS * row.payments
+        self._payee_banks: dict[int, list[int]] = {}
+        self.banks: set[int] = set()
+        self.steps = 0
+        self.is_complete = self._costs.total() <= steps_max
+        """Whether it has the queues of all banks."""
+        self.windows = 0
+        """The pairs of sections that the first debtor needs, or 0 if this view is enough."""
+
+    def select(self, waiting: Sequence[QueuedDebtor2]) -> None:
+        """Select the banks for the `waiting` debtors. The first one has precedence."""
+        first = waiting[0]
+        if self.is_complete:
+            self.banks, self.steps = set(self._costs), self._costs.total()
+            return
+        sections = self._split_into_sections(first.bank)
+        windows = max(1, comb(len(sections), 2))
+        if first.window:
+            pairs = islice(combinations(sections, 2), (first.window - 1) % windows, None)
+            banks = [first.bank, *(bank for section in next(pairs, sections) for bank in section)]
+            self.banks = {bank for bank in banks if self._read(bank)}
+        else:
+            self._follow_payments(waiting)
+        self.windows = 0 if self.has_cycles_of(first.bank) else windows
+
+    def has_cycles_of(self, bank: int) -> bool:
+        """Return whether the view has every queue of the bank's pairs and cycles of three."""
+        if self.is_complete:
+            return True
+        return self._has_payees_of(bank) and all(map(self._has_payees_of, self._payee_banks[bank]))
+
+    def _has_payees_of(self, bank: int) -> bool:
+        return bank in self.banks and self.banks.issuperset(self._payee_banks[bank])
+
+    def _follow_payments(self, waiting: Iterable[QueuedDebtor2]) -> None:
+        for row in waiting:
+            reached, unread = {row.bank}, deque([row.bank])
+            while unread and self._read(unread[0]):
+                payee_banks = self._payee_banks[unread.popleft()]
+                new = [bank for bank in payee_banks if not (bank in reached or bank in self.banks)]
+                reached.update(new)
+                unread += new
+            # Only the first debtor gets a turn with a part of what it reaches.
+            if not (unread and self.banks):
+                self.banks |= reached.difference(unread)
+            if unread:
+                return
+
+    def _read(self, bank: int) -> bool:
+        """Read a bank's queue if the steps allow it, and return whether it has been read."""
+        if bank not in self._payee_banks:
+            if self.steps + self._costs[bank] > self._steps_max:
+                return False
+            self.steps += self._costs[bank]
+            payees = {entry.creditor for entry in self._read_queue(bank)} & self._bank_of.keys()
+            self._payee_banks[bank] = sorted({self._bank_of[payee] for payee in payees})
+        return True
+
+    def _split_into_sections(self, first_bank: int) -> list[list[int]]:
+        """Split the banks after `first_bank`, so that it can be read with any two sections.
+
+        A cycle with an earlier bank is found in that bank's turn.
+        """
+        steps_max = (self._steps_max - FULL_QUEUE_STEPS) // 2
+        sections: list[list[int]] = []
+        steps = steps_max
+        for bank in sorted(bank for bank in self._costs if bank > first_bank):
+            if steps + self._costs[bank] > steps_max:
+                sections.append([])
+                steps = 0
+            sections[-1].append(bank)
+            steps += self._costs[bank]
+        return sections

@@ -1,0 +1,96 @@
+"""Keeps a business date in force until the last netting of its day has ended.
+
+From level 7, the last netting can take several blocks. The day then ends with the block in which
+the last payment that was due before the close leaves its queue. A shard knows only the payments of
+its own banks, so its day can end a few blocks earlier.
+"""
+
+from collections.abc import Mapping
+
+from sqlalchemy import Connection, delete, func, select, update
+
+from tallystick.network.proofs.business_calendar import shortened_dates
+from tallystick.services.books.cursor import last_position_in
+from tallystick.services.books.projection.bulk_insert import insert_rows
+from tallystick.services.books.projection.calendars import stored_calendar
+from tallystick.services.books.queue_tables import QueueTables
+from tallystick.services.books.tables import Tables
+
+
+def extend_closing_days(
+    connection: Connection, tables: Tables, removed: Mapping[bytes, int], heights: range
+) -> None:
+    """Extend the days that closed in a batch of blocks, or were still closing before it.
+
+    The payments in `removed` left their queues at the given heights, but must still have rows.
+    """
+    days = tables.queues.days.c
+    if connection.scalar(select(days.asset).limit(1)) is None:
+        return
+    before_ms, now_ms = (_time_of(connection, tables, end) for end in (heights[0] - 1, heights[-1]))
+    ending = select(days.asset, days.date).where(
+        days.until_ms > before_ms, days.until_ms <= now_ms + 1
+    )
+    for asset, date in connection.execute(ending.distinct().order_by(days.date)).all():
+        of_day = days.asset == asset, days.date == date, days.open_ms.is_not(None)
+        close_ms = connection.scalar(select(days.until_ms).where(*of_day))
+        if close_ms is None or close_ms > now_ms:
+            continue
+        exits = [
+            removed.get(digest)
+            for digest in _due_at_close(connection, tables, asset, date, close_ms)
+        ]
+        known = [height for height in exits if height is not None]
+        if len(known) < len(exits):
+            _extend_day(connection, tables.queues, asset, date, close_ms, now_ms + 1)
+        elif known and (parent_ms := _time_of(connection, tables, max(known) - 1)) >= close_ms:
+            # A date applies by the parent's time, which two blocks can share.
+            until_ms = max(parent_ms + 1, _time_of(connection, tables, max(known)))
+            _extend_day(connection, tables.queues, asset, date, close_ms, until_ms)
+
+
+def _time_of(connection: Connection, tables: Tables, height: int) -> int:
+    blocks = tables.blocks.c
+    return connection.scalar(select(blocks.time_ms).where(blocks.height == height)) or 0
+
+
+def _due_at_close(
+    connection: Connection, tables: Tables, asset: str, date: int, close_ms: int
+) -> list[bytes]:
+    """Return the digests of the queued payments that the close settles or rejects."""
+    queued = tables.queues.queued.c
+    due = queued.asset == asset, queued.time_ms < close_ms, queued.earliest_ms < close_ms
+    rows = connection.execute(select(queued.digest, queued.position).where(*due)).all()
+    spared_until = _last_shortening(connection, tables.queues, asset, date) if rows else 0
+    return [digest for digest, position in rows if position > spared_until]
+
+
+def _last_shortening(connection: Connection, tables: QueueTables, asset: str, date: int) -> int:
+    """Return the last position of the block that last added or shortened a day."""
+    versions = tables.calendars.c
+    positions = select(versions.position).where(versions.asset == asset)
+    for position in connection.scalars(positions.order_by(versions.position.desc())).all():
+        before = stored_calendar(connection, tables, asset, position - 1)
+        after = stored_calendar(connection, tables, asset, position)
+        if date in shortened_dates(before, after):
+            return last_position_in(after.height)
+    return 0
+
+
+def _extend_day(
+    connection: Connection, tables: QueueTables, asset: str, date: int, close_ms: int, until_ms: int
+) -> None:
+    """Give the time from a close until `until_ms` to its day, but never all of the next day."""
+    days = tables.days.c
+    of_asset = days.asset == asset
+    connection.execute(
+        delete(tables.days).where(of_asset, days.date == date, days.from_ms == close_ms)
+    )
+    later = of_asset, days.from_ms >= close_ms
+    next_until_ms = connection.scalar(select(func.min(days.until_ms)).where(*later))
+    if next_until_ms is not None:
+        until_ms = min(until_ms, next_until_ms - 1)
+    if until_ms > close_ms:
+        overlapped = update(tables.days).where(*later, days.from_ms < until_ms)
+        connection.execute(overlapped.values(from_ms=until_ms))
+        insert_rows(connection, tables.days, [(asset, close_ms, date, None, None, None, until_ms)])
