@@ -77,7 +77,7 @@ def _workers(genesis: Genesis, ray: str | None) -> Iterator[tuple[Callable[[], T
             yield partial(LocalProcess, encoded, verify_vote, folder), len(os.sched_getaffinity(0))
         return
     # Ray reads this on import. By default, it tries a server that is not Ray's 20 times.
-    os.environ.setdefault("RAY_NUM_REDIS_GET_RETRIES", "2")
+    os.environ.setdefault("RAY_NUM_REDIS_GET_RETRIES", "1")
     try:
         from tallystick.node.maintenance.replay import ray_workers
     except ModuleNotFoundError as error:
