@@ -176,9 +176,9 @@ def _find_header(
                 found.append((table, row, places))
                 break
     if not found:
-        wanted = "".join(f", with {chosen[column]!r}" for column in sorted(named))
+        headers = "".join(f", with {chosen[column]!r}" for column in sorted(named))
         raise _refused(
-            f"no {f'sheet {sheet!r} with a ' if sheet else ''}header row was found{wanted}; the "
+            f"no {f'sheet {sheet!r} with a ' if sheet else ''}header row was found{headers}; the "
             "columns must be time, amount, and either payer and payee or counterparty. Name other "
             "headers with --column FIELD=HEADER"
         )

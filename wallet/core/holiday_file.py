@@ -59,7 +59,7 @@ def parse_holidays(text: str, order: DateOrder = "") -> list[date]:
     plain = normalize_typed_text(text)
     matches = list(DATE.finditer(plain))
     if not matches:
-        raise _refused(f"{text!r} is not a date such as 2027-03-31")
+        raise _field_error(f"{text!r} is not a date such as 2027-03-31")
     days = [date_in(match[0], order) for match in matches]
     before, after, joiner = plain[: matches[0].start()], plain[matches[-1].end() :], None
     is_range, is_complete = False, len(days) == 1
@@ -72,7 +72,7 @@ def parse_holidays(text: str, order: DateOrder = "") -> list[date]:
             days.insert(0, days[0].replace(day=int(first[1])))
             before, is_range = before[: first.start()], bool(first[2])
     if not is_complete or _has_unexplained_number(f"{before} | {after}", days):
-        raise _refused(
+        raise _field_error(
             f"{text!r} may name more than one day: write one date such as 2027-03-24, or a range "
             "such as 2027-03-24 to 2027-03-26, and no other numbers"
         )
@@ -80,7 +80,9 @@ def parse_holidays(text: str, order: DateOrder = "") -> list[date]:
         return days
     count = (days[1] - days[0]).days + 1
     if not 1 <= count <= RANGE_DAYS_MAX:
-        raise _refused(f"the range {text!r} must ascend, and have at most {RANGE_DAYS_MAX} days")
+        raise _field_error(
+            f"the range {text!r} must ascend, and have at most {RANGE_DAYS_MAX} days"
+        )
     return [days[0] + timedelta(days=offset) for offset in range(count)]
 
 
@@ -119,7 +121,9 @@ def _read_table(table: Table, order: DateOrder, holidays: HolidayFile, sheet: st
             continue
         try:
             if row.fault or row.struck_cells:
-                raise _refused(row.fault or "it is struck through: delete it, or remove the line")
+                raise _field_error(
+                    row.fault or "it is struck through: delete it, or remove the line"
+                )
             holidays.dates.update(parse_holidays(text, order))
         except Refused as refused:
             detail = f"{sheet}row {row.number}: {refused.detail}"
@@ -156,5 +160,5 @@ def _has_unexplained_number(text: str, days: Sequence[date]) -> bool:
     return any(map(str.isdigit, text))
 
 
-def _refused(detail: str) -> Refused:
+def _field_error(detail: str) -> Refused:
     return Refused(RejectReason.BAD_FIELD, detail)

@@ -43,7 +43,7 @@ def folder(original: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> P
 
 
 @pytest.fixture(scope="session")
-def mixed(records: list[BlockRecord], tmp_path_factory: pytest.TempPathFactory) -> Path:
+def mixed_export(records: list[BlockRecord], tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Return the story's export, whose first day a release wrote in format 1."""
     folder = shutil.copytree(FORMAT_1_EXPORT, tmp_path_factory.mktemp("mixed") / "export")
     export(folder, Source(records))

@@ -47,13 +47,15 @@ def test_format_1_export_verifies() -> None:
     assert verified_formats(FORMAT_1_EXPORT) == [FORMAT_1]
 
 
-def test_continued_format_1_export_verifies_and_gets_new_views(mixed: Path) -> None:
-    assert verified_formats(mixed) == [FORMAT_1, FORMAT, FORMAT]
-    assert (mixed / "views.sql").read_text() == views_sql()
+def test_continued_format_1_export_verifies_and_gets_new_views(mixed_export: Path) -> None:
+    assert verified_formats(mixed_export) == [FORMAT_1, FORMAT, FORMAT]
+    assert (mixed_export / "views.sql").read_text() == views_sql()
 
 
-def test_views_have_the_same_rows_and_types_in_both_formats(original: Path, mixed: Path) -> None:
-    with connect(original) as new, connect(mixed) as both:
+def test_views_have_the_same_rows_and_types_in_both_formats(
+    original: Path, mixed_export: Path
+) -> None:
+    with connect(original) as new, connect(mixed_export) as both:
         for table in TABLES:
             types = [column.type.upper() for column in table.columns] + ["DATE"]
             views = [database.sql(f"FROM {table.name} ORDER BY ALL") for database in (new, both)]
@@ -63,10 +65,10 @@ def test_views_have_the_same_rows_and_types_in_both_formats(original: Path, mixe
 
 @pytest.mark.slow
 def test_query_ignores_the_time_zone_of_the_machine(
-    mixed: Path, records: list[BlockRecord]
+    mixed_export: Path, records: list[BlockRecord]
 ) -> None:
     sql = "SELECT epoch_ms(block_time::TIMESTAMPTZ) FROM blocks ORDER BY height"
-    command = [sys.executable, "-m", "tallystick", "audit", "query", mixed, sql, "--json"]
+    command = [sys.executable, "-m", "tallystick", "audit", "query", mixed_export, sql, "--json"]
     output = subprocess.check_output(command, env=os.environ | {"TZ": "America/New_York"})
     assert json.loads(output)["rows"] == [[record.header.time_ms] for record in records[:-2]]
 
@@ -79,10 +81,12 @@ def test_row_checksums_do_not_depend_on_the_stored_quorum(
         for record in records
     ]
     export(tmp_path, Source(other_quorum), FIRST)
-    ours, theirs = (read_manifest(path, FIRST, genesis()).tables for path in (original, tmp_path))
-    assert ours["blocks"].sha256 != theirs["blocks"].sha256
-    for name, summary in ours.items():
-        assert summary.rows_sha256 == theirs[name].rows_sha256
+    first_node, second_node = (
+        read_manifest(path, FIRST, genesis()).tables for path in (original, tmp_path)
+    )
+    assert first_node["blocks"].sha256 != second_node["blocks"].sha256
+    for name, summary in first_node.items():
+        assert summary.rows_sha256 == second_node[name].rows_sha256
 
 
 def test_row_checksums_follow_the_documented_encoding(original: Path) -> None:

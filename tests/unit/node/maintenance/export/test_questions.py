@@ -167,12 +167,12 @@ def test_fraud_history_has_attempts_and_releases_but_no_bookkeeping(deadlines: P
     ]
 
 
-def test_fraud_history_reads_exported_times_as_utc(original: Path, mixed: Path) -> None:
+def test_fraud_history_reads_exported_times_as_utc(original: Path, mixed_export: Path) -> None:
     name, options = f"day={FIRST}/payments.parquet", HistoryOptions(time_zone="Asia/Tokyo")
     expected = list(read_history(original / name))
     assert expected[-1].payment.time_ms == START_MS + (23 * 60 + 50) * 60_000
     assert list(read_history(original / name, options)) == expected
-    assert list(read_history(mixed / name, options)) == expected
+    assert list(read_history(mixed_export / name, options)) == expected
 
 
 def test_orders_show_each_blocked_amount_once(deadlines: Path) -> None:
