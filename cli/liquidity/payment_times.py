@@ -64,7 +64,7 @@ _cached_date: Final = lru_cache(maxsize=64)(date_in)
 def place_in_time(times: Sequence[RowTime], opens: timedelta | None) -> tuple[list[int], str]:
     """Return each time in milliseconds from an arbitrary origin, and a warning or "".
 
-    A time of day without a date of its own belongs to the evening before if it is `opens` or later.
+    A time of day without its own date belongs to the evening before if it is `opens` or later.
     Without `opens`, the order of the rows decides.
     """
     warning = ""

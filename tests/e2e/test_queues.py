@@ -8,7 +8,7 @@ import re
 import shlex
 import time
 from collections.abc import Iterator
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, date, datetime, timedelta
 from pathlib import Path
 from string import Template
 from typing import Any
@@ -97,6 +97,19 @@ def test_the_steps_of_the_guide_work(net: RunningNetwork, monkeypatch: pytest.Mo
     period = "--from 2031-01-01 --until '7 Jan 2031' --holidays holidays.csv --dry-run --json"
     days = json.loads(run(f"{hours} 6pm {period}"))["days"]
     assert [each["date"][-2:] for each in days] == ["02", "03", "07"]
+    assert "or pass --replace" in run(f"{hours} 6pm --from 2031-01-01 --yes", 2)
+    first_date, second_date = (date.fromisoformat(day["date"]) for day in days[:2])
+    for renewal in (f"--from {first_date} --until {first_date} --replace", f"--from {second_date}"):
+        run(f"{hours} 6pm {renewal} --yes")
+    renewed = json.loads(run("calendar show EUR --as bank-a --json"))["days"]
+    assert [day["date"] for day in renewed[-128:-126]] == [str(first_date), str(second_date)]
+    with net.blocking_wallet("central-bank") as issuer:
+        planned = issuer.plan_calendar("EUR", [], within=(second_date, second_date))
+    assert (len(planned.days), planned.days[0].date, planned.days[1].date) == (
+        127,
+        20310102,
+        20310106,
+    )
     payer = net.account("bank-a").hex()
     queued, netted = (
         run(f"receipt show {payer} mm-{n} --as bank-a", code) for n, code in ((3, 3), (1, 0))

@@ -13,6 +13,7 @@ from tallystick.network.wire.transactions.queues import BusinessDay, date_of
 from tallystick.wallet._api.instructions import InstructionsMixin
 from tallystick.wallet.argument_checks import account_from, id_from, refusing
 from tallystick.wallet.core import queue_builder
+from tallystick.wallet.core.calendar_plan import merge_days
 from tallystick.wallet.core.outcomes import Outcome
 from tallystick.wallet.core.payment_queue import Calendar, calendar_in
 from tallystick.wallet.errors import NotSent
@@ -45,6 +46,7 @@ class CalendarsMixin(InstructionsMixin):
         asset: str,
         days: Sequence[BusinessDay],
         *,
+        within: tuple[date, date] | None = None,
         id: PaymentId | str | None = None,  # noqa: A002  # same keyword as in `pay`
     ) -> SetCalendar:
         """Build a transaction that replaces the business days that have not opened yet, without
@@ -54,6 +56,8 @@ class CalendarsMixin(InstructionsMixin):
             asset: The asset code.
             days: Up to 128 days, for example from `business_days`. Without any, the asset settles
                 around the clock after the current day.
+            within: The first and the last date to replace. Pass it to renew a calendar: the days
+                before and after that period stay. Without it, `days` is the whole calendar.
             id: The idempotency key, as in `pay`. Random by default.
 
         Returns:
@@ -65,6 +69,10 @@ class CalendarsMixin(InstructionsMixin):
             Unreachable: No node responded.
         """
         current, now_ms = (await self.calendar(asset)).record, self._time_ms()
+        if within is not None:
+            coming = [day for day in current.days if day.open_ms > now_ms]
+            with refusing():
+                days = merge_days(coming, days, *within)
         draft = queue_builder.set_calendar(
             self.terms, asset, days, current, account=self.account, id=id_from(id), now_ms=now_ms
         )

@@ -1,25 +1,31 @@
 """The `tallystick calendar` commands, which show, set and extend an asset's business days."""
 
-from collections.abc import Sequence
-from datetime import date, timedelta
+from collections.abc import Callable, Sequence
+from datetime import date
+from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Final
+from typing import TYPE_CHECKING, Annotated, Final, Literal, NamedTuple
 
 import typer
 
 from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.queues import BusinessDay, date_of
 from tallystick.wallet.cli.governance import confirm_signing
 from tallystick.wallet.cli.option_groups import Group, grouped
 from tallystick.wallet.cli.options import Json, Reader
 from tallystick.wallet.cli.output import reporting_errors, show_json
-from tallystick.wallet.cli.queue_output import day_document, day_lines, local_time
+from tallystick.wallet.cli.queue_output import day_document, day_lines
 from tallystick.wallet.cli.submission import Sender, Sending
-from tallystick.wallet.core.calendar_plan import OpeningHours, business_days, zone_named
+from tallystick.wallet.core.calendar_plan import OpeningHours, zone_named
+from tallystick.wallet.core.calendar_renewal import Renewal, plan_renewal
+from tallystick.wallet.core.holiday_file import HolidayFile, parse_holidays, read_holiday_file
 from tallystick.wallet.errors import BadFile
-from tallystick.wallet.tabular.typed_times import DATE, date_in, duration_in
+from tallystick.wallet.tabular.typed_times import DateOrder, date_in, duration_in
 
 if TYPE_CHECKING:
+    from zoneinfo import ZoneInfo
+
     from tallystick.wallet.client import Wallet
     from tallystick.wallet.core.outcomes import Outcome
 
@@ -27,6 +33,8 @@ app = typer.Typer(no_args_is_help=True, help="Show, set and extend an asset's bu
 
 HOLIDAYS_BYTES_MAX: Final = 1024 * 1024
 """Maximum size of a holiday file. Decades of holidays take a few kilobytes."""
+_DATES_SHOWN_MAX: Final = 8
+_REPLACE_HINT: Final = "pass --replace to remove the days outside the new period"
 
 Asset = Annotated[str, typer.Argument(help="Asset code, such as USD.")]
 DryRun = Annotated[bool, typer.Option("--dry-run", help="Show the result, and sign nothing.")]
@@ -54,7 +62,35 @@ def _hours(
     )
 
 
+def _holiday_reader(
+    holiday: Annotated[
+        list[str] | None,
+        typer.Option(metavar="DATE", help="A holiday, or a range of them. Can be repeated."),
+    ] = None,
+    holidays: Annotated[
+        Path | None,
+        typer.Option(
+            metavar="FILE", help="Text, CSV or spreadsheet file with one holiday per row."
+        ),
+    ] = None,
+    date_order: Annotated[
+        Literal["dmy", "mdy"] | None,
+        typer.Option(help="How to read a holiday such as 03/04/2027."),
+    ] = None,
+) -> Callable[[], HolidayFile]:
+    """Return a function that reads the holidays later, when the command reports errors."""
+    return partial(_read_holidays, holiday or (), holidays, date_order or "")
+
+
 Hours = Annotated[OpeningHours, Group(_hours)]
+Holidays = Annotated[Callable[[], HolidayFile], Group(_holiday_reader)]
+
+
+class _Preview(NamedTuple):
+    """What a change does to a calendar: as text, and as further fields of a dry run's JSON."""
+
+    lines: Sequence[str]
+    fields: dict[str, object]
 
 
 @app.command()
@@ -95,44 +131,29 @@ def set_(
     last: Annotated[
         str, typer.Option("--until", metavar="DATE", help="Default: after 128 business days.")
     ] = "",
-    holiday: Annotated[
-        list[str] | None, typer.Option(metavar="DATE", help="A holiday. Can be repeated.")
-    ] = None,
-    holidays: Annotated[
-        Path | None,
-        typer.Option(
-            metavar="FILE", help="Text, CSV or spreadsheet file with one holiday per row."
-        ),
-    ] = None,
+    replace: Annotated[
+        bool, typer.Option("--replace", help="Remove the days before --from and after --until.")
+    ] = False,
     dry_run: DryRun = False,
     yes: Yes = False,
     *,
+    holidays: Holidays,
     sender: Sending,
 ) -> None:
     """Generate business days from local opening hours, show them, and sign them.
 
-    They replace all days that have not opened. The asset's issuer or the governor must sign.
+    They replace the days from --from to --until, and all other days stay. The asset's issuer or the
+    governor must sign.
     """
 
     async def call(wallet: "Wallet") -> "Outcome":
-        closed = sorted(
-            {*map(date_in, holiday or ()), *(_holidays_in(holidays) if holidays else ())}
-        )
-        zone, current = zone_named(hours.zone), await wallet.calendar(asset)
-        opened = (day for day in current.record.days if day.open_ms <= current.time_ms)
-        unopened = [date_of(day.date) + timedelta(days=1) for day in opened]
-        begin = (
-            date_in(first) if first else max([local_time(current.time_ms, zone).date(), *unopened])
-        )
-        days = business_days(hours, begin, last or None, closed)
-        end = date_of(days[-1].date)
-        lines = [
-            f"{len(days)} business days for {asset}, in {zone.key} time:",
-            *day_lines(days, zone),
-            f"Holidays: {', '.join(str(day) for day in closed if begin <= day <= end) or 'none'}.",
-            f"Unless you renew the calendar, {asset} settles around the clock after {end}.",
-        ]
-        return await _show_and_sign(wallet, sender, asset, days, lines, dry_run, yes)
+        closed, current = holidays(), await wallet.calendar(asset)
+        period = date_in(first) if first else None, date_in(last) if last else None
+        renewal = plan_renewal(current, hours, period, closed.dates, replace)
+        preview = _describe_renewal(asset, renewal, closed, zone_named(hours.zone))
+        if renewal.refusal and not dry_run:
+            raise Refused(RejectReason.BAD_FIELD, f"{renewal.refusal}, or {_REPLACE_HINT}")
+        return await _show_and_sign(wallet, sender, asset, renewal.days, preview, dry_run, yes)
 
     sender.send(call)
 
@@ -142,7 +163,8 @@ def set_(
 def clear(asset: Asset, dry_run: DryRun = False, yes: Yes = False, *, sender: Sending) -> None:
     """Remove the business days that have not opened, so that the asset settles around the clock."""
     lines = [f"{asset} will settle around the clock after the current business day."]
-    sender.send(lambda wallet: _show_and_sign(wallet, sender, asset, (), lines, dry_run, yes))
+    preview = _Preview(lines, {"days": []})
+    sender.send(lambda wallet: _show_and_sign(wallet, sender, asset, (), preview, dry_run, yes))
 
 
 @app.command()
@@ -197,15 +219,15 @@ async def _show_and_sign(
     sender: Sender,
     asset: str,
     days: Sequence[BusinessDay],
-    lines: Sequence[str],
+    preview: _Preview,
     dry_run: bool,
     yes: bool,
 ) -> "Outcome":
     planned = await wallet.plan_calendar(asset, days, id=sender.id)
     if dry_run and sender.json:
-        show_json({"dry_run": True, "asset": asset, "days": list(map(day_document, days))})
+        show_json({"dry_run": True, "asset": asset} | preview.fields)
         raise typer.Exit
-    typer.echo("\n".join(lines), err=sender.json)
+    typer.echo("\n".join(preview.lines), err=sender.json)
     if dry_run:
         typer.echo("This was a dry run: nothing was signed or sent.")
         raise typer.Exit
@@ -214,29 +236,61 @@ async def _show_and_sign(
     return await wallet.set_calendar(planned, timeout_s=sender.timeout_s)
 
 
-def _holidays_in(file: Path) -> set[date]:
-    """Read one date from each row. Only the rows above the first date may lack one."""
+def _describe_renewal(
+    asset: str, renewal: Renewal, holidays: HolidayFile, zone: "ZoneInfo"
+) -> _Preview:
+    first, last = renewal.period
+    closed = [day for day in sorted(holidays.dates) if first <= day <= last]
+    changes = (
+        ("kept", "Other business days that stay", renewal.kept),
+        ("removed", "Business days that are removed", renewal.removed),
+        ("reopened", "Closed days that become business days", renewal.reopened),
+        ("gap", "Days before --from on which the asset will be closed", renewal.gap),
+    )
+    lines = [
+        f"{len(renewal.new)} business days for {asset}, in {zone.key} time:",
+        *day_lines(renewal.new, zone),
+        f"Holidays: {', '.join(map(str, closed)) or 'none'}.",
+        *(f"Skipped in the holiday file as a title: {title}." for title in holidays.titles),
+        *(f"{label}: {_format_dates(dates)}." for _, label, dates in changes if dates),
+    ]
+    if renewal.refusal:
+        lines.append(f"This cannot be signed: {renewal.refusal}, or {_REPLACE_HINT}.")
+    else:
+        end = date_of(renewal.days[-1].date)
+        lines.append(
+            f"Unless you renew the calendar, {asset} settles around the clock after {end}."
+        )
+    fields: dict[str, object] = {"days": list(map(day_document, renewal.new))}
+    fields |= {key: list(map(str, dates)) for key, _, dates in changes}
+    return _Preview(lines, fields | {"skipped_rows": holidays.titles, "refusal": renewal.refusal})
+
+
+def _format_dates(dates: Sequence[date]) -> str:
+    if len(dates) > _DATES_SHOWN_MAX:
+        return f"{len(dates)} days between {dates[0]} and {dates[-1]}"
+    return ", ".join(map(str, dates))
+
+
+def _read_holidays(texts: Sequence[str], file: Path | None, order: DateOrder) -> HolidayFile:
     from tallystick.wallet.core.payment_table import tables_in
     from tallystick.wallet.transport.network_file import read_bounded
 
-    content = read_bounded(file, HOLIDAYS_BYTES_MAX + 1)
-    if len(content) > HOLIDAYS_BYTES_MAX:
-        raise BadFile(f"{file} is larger than 1 MB", hint="Pass a file with one holiday per row.")
-    tables, found = tables_in(content), set[date]()
-    # The tables of a text file are readings of the same lines with different separators.
-    for table in [each for each in tables if each.is_grid] or [
-        min(tables, key=lambda each: sum(bool(row.fault) for row in each.rows()))
-    ]:
-        has_begun = False
-        for row in table.rows():
-            text = " ".join(row.cells).strip()
-            if text.startswith("#") or not (has_begun or row.fault or DATE.search(text)):
-                continue
-            try:
-                found.add(date_in(text))
-            except Refused as refused:
-                raise BadFile(f"{file}, row {row.number}: {row.fault or refused.detail}") from None
-            has_begun = True
-    if not found:
-        raise BadFile(f"{file} contains no dates", hint="Write one per row, such as 2027-12-24.")
-    return found
+    holidays = HolidayFile()
+    if file is not None:
+        content = read_bounded(file, HOLIDAYS_BYTES_MAX + 1)
+        if len(content) > HOLIDAYS_BYTES_MAX:
+            hint = "Pass a file with one holiday per row."
+            raise BadFile(f"{file} is larger than 1 MB", hint=hint)
+        try:
+            holidays = read_holiday_file(tables_in(content), order)
+        except Refused as refused:
+            hint = "Correct the file. A row that starts with # is a comment."
+            if refused.facts.get("ambiguous"):
+                hint = "Or pass --date-order dmy or mdy."
+            raise BadFile(f"{file}, {refused.detail}", hint=hint) from None
+        if not holidays.dates:
+            hint = "Write one per row, such as 2027-12-24."
+            raise BadFile(f"{file} contains no dates", hint=hint)
+    holidays.dates.update(day for text in texts for day in parse_holidays(text, order))
+    return holidays

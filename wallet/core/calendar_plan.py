@@ -126,9 +126,9 @@ def merge_days(
     if outside := [day for day in days if not first <= date_of(day.date) <= last]:
         raise _refused(f"business day {date_of(outside[0].date)} is not within {first} to {last}")
     kept = [day for day in coming if not first <= date_of(day.date) <= last]
-    room = bounds.CALENDAR_DAYS_MAX - len(kept)
-    if len(days) > room:
-        remedy = f"end the new period on {date_of(days[room - 1].date)}" if room > 0 else ""
+    capacity = bounds.CALENDAR_DAYS_MAX - len(kept)
+    if len(days) > capacity:
+        remedy = f"end the new period on {date_of(days[capacity - 1].date)}" if capacity > 0 else ""
         raise _refused(
             f"a calendar can have at most {bounds.CALENDAR_DAYS_MAX} business days, and "
             f"{len(kept)} outside the new period stay; {remedy or 'renew it nearer to its end'}"
