@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 import typer
 
 from tallystick.common.atomic_files import write_output
+from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.wallet.cli.instruction_output import leg_document, leg_text
 from tallystick.wallet.cli.option_groups import grouped
@@ -28,6 +29,7 @@ from tallystick.wallet.cli.output import (
 from tallystick.wallet.cli.payment_requests import text_of
 from tallystick.wallet.cli.submission import send
 from tallystick.wallet.errors import NotSent, WalletError
+from tallystick.wallet.tabular.date_parser import parse_datetime
 
 if TYPE_CHECKING:
     from tallystick.wallet.client import Wallet
@@ -252,12 +254,12 @@ def _parse_leg(text: str) -> "LegTerms":
 
 
 def _parse_time(text: str) -> datetime:
-    """Parse an ISO 8601 time. The zone is required, because the two sides may be in different
+    """Parse a date and time. The zone is required, because the two sides may be in different
     ones.
     """
-    with suppress(ValueError):
-        if (found := datetime.fromisoformat(text.strip().upper())).tzinfo is not None:
-            return found
+    with suppress(Refused):
+        if (deadline := parse_datetime(text)).tzinfo is not None:
+            return deadline
     detail = f"--settle-by must be a time with its zone, such as 2027-01-04T16:00Z, not {text!r}"
     raise NotSent(RejectReason.BAD_FIELD, detail)
 
