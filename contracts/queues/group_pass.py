@@ -45,8 +45,8 @@ from tallystick.network.proofs.receipts import Cause
 from tallystick.network.wire.errors import invariant
 from tallystick.network.wire.reason_codes import RejectReason
 
-_CYCLE_SHARE: Final = 8
-"""If a group has more payments than outcomes, cycles get at least one in this many outcomes."""
+_CYCLE_OUTCOMES: Final = 16
+"""The outcomes that are kept for cycles if a group has more payments than outcomes."""
 _ROUNDS_MAX: Final = 8
 """The most turns that a debtor gets after a change, to vary its group's candidates."""
 _RECHECK_TURNS: Final = 8
@@ -251,7 +251,7 @@ class GroupPass(QueuePass):
         steps_before, room_before = self.steps, self._room
         candidates_max = allowance.outcomes
         if candidates_max < sum(map(len, group.values())):
-            candidates_max -= candidates_max // _CYCLE_SHARE
+            candidates_max -= min(_CYCLE_OUTCOMES, candidates_max // 8)
         turn = max([self._debtors[debtor].turns for debtor in group])
         candidates, rounds = share_out(
             list(group.values()), candidates_max, turn, lambda at: self._payments[at].is_ordered

@@ -10,7 +10,7 @@ from tallystick.contracts.execution_cost import transaction_budget
 from tallystick.network.wire import bounds
 from tallystick.network.wire.genesis import Parameters
 
-PASS_STEPS_MIN: Final = 48_000
+PASS_STEPS_MIN: Final = 57_000
 """The least budget of a block's passes, which lets a pass read three full queues."""
 
 ACCOUNT_STEPS: Final = 40
@@ -58,12 +58,12 @@ class PassBudget(NamedTuple):
 
     @classmethod
     def from_parameters(cls, parameters: Parameters) -> "PassBudget":
-        """Return three quarters of the transactions' budget, at four steps per unit."""
-        return cls(max(PASS_STEPS_MIN, 3 * transaction_budget(parameters)))
+        """Return seven eighths of the transactions' budget, at four steps per unit."""
+        return cls(max(PASS_STEPS_MIN, 7 * transaction_budget(parameters) // 2))
 
     @property
     def reading_steps(self) -> int:
-        return self.steps // 5
+        return self.steps // 6
 
     @property
     def upkeep_steps(self) -> int:
@@ -73,7 +73,7 @@ class PassBudget(NamedTuple):
     @property
     def payee_work(self) -> int:
         """The metered work that a turn can spend on the controls of payees outside its group."""
-        return self.steps // 32
+        return self.steps // 40
 
     def allowance(
         self, payments: int, queued: int, searching_steps: int, payee_rules: int
