@@ -95,9 +95,9 @@ MARKERS = 60
 
 
 @contextmanager
-def gateway_stage(folder: Path, ledger: QueueTown) -> Iterator[PagesStage]:
+def gateway_stage(folder: Path, ledger: QueueTown, url: str = "") -> Iterator[PagesStage]:
     """Serve the ledger from the database in which Alder's gateway stores its messages."""
-    with PagesStage(folder, ledger.town, "UTC") as stage:
+    with PagesStage(folder, ledger.town, "UTC", url=url) as stage:
         stage.books.messages = GatewayMessages()
         rows = rows_for(stage.vault, [payment.message for payment in SENT], {})
         sent = [replace(row, key=payment.id) for row, payment in zip(rows, SENT, strict=True)]

@@ -161,7 +161,7 @@ class QueriesMixin:
             until: The end of the period, as a date or a time.
             status: Return only entries with this status, such as "settled", "rejected" or
                 "expired".
-            id: Return only payments with this idempotency key.
+            id: Return only payments with this idempotency key, UETR, end-to-end id or reference.
             receipts: Whether to verify each entry against its receipt.
 
         Returns:

@@ -96,7 +96,7 @@ _FILTERS = (
     ("reason", "The reason code of a payment that did not settle, such as INSUFFICIENT_FUNDS."),
     (
         "id",
-        "The payment id: 32 bytes in hex, or the text from which the payer's wallet derived it.",
+        "The payment id in hex, the text that it was derived from, a UETR, end-to-end id or reference.",
     ),
 )
 

@@ -6,6 +6,7 @@ from urllib.parse import urlencode
 from sqlalchemy import or_, select
 
 from tallystick.network.proofs.business_calendar import CalendarRecord, Phase
+from tallystick.network.proofs.governance_records import SETTLEMENT_ACCOUNT
 from tallystick.network.proofs.pending_records import PendingState
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import AccountId, ParticipantId, PaymentId
@@ -16,7 +17,6 @@ from tallystick.network.wire.transactions.instructions import InstructionOption
 from tallystick.services.books.projection.decoded_transactions import PAYMENT, TRANSFER
 from tallystick.services.books.queries.business_dates import calendar_of
 from tallystick.services.books.queries.limit_rows import bank_roles
-from tallystick.services.books.queries.liquidity import SETTLEMENT_ACCOUNT
 from tallystick.services.books.queries.name_lookup import account_number, asset_number
 from tallystick.services.books.queries.rejection_advice import Advice
 from tallystick.services.books.queries.running_totals import running_totals_at

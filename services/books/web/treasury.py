@@ -17,6 +17,7 @@ from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.genesis import Genesis, account_id, chain_of, genesis_hash
 from tallystick.network.wire.ids import ParticipantId
 from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.services.books.cursor import last_position_in
 from tallystick.services.books.markers import Markers
 from tallystick.services.books.queries import (
     PaymentQuery,
@@ -37,8 +38,13 @@ from tallystick.services.books.queries.business_dates import (
     current_date,
 )
 from tallystick.services.books.queries.entry_advice import advice_for_entry
-from tallystick.services.books.queries.name_lookup import parties, require_readable_account
+from tallystick.services.books.queries.name_lookup import (
+    asset_number,
+    parties,
+    require_readable_account,
+)
 from tallystick.services.books.queries.rejection_advice import Advice
+from tallystick.services.books.queries.running_totals import running_totals_at
 from tallystick.services.books.queries.statements import period_curve
 from tallystick.services.books.queries.turnover import Turnover, turnover
 from tallystick.services.books.read_snapshot import ReadSnapshot
@@ -239,12 +245,18 @@ def _asset_days(
                 heights = period.first_height, period.last_height
                 (totals,) = statement(latest, viewer, account_, *heights, code)
         settled = turnover(latest, number, totals, *heights)
-        # On a past day, omit assets that the account only received later.
+        # Omit an asset that the account only received later, or that only its markers name.
         has_funds = totals.closing_minor or settled.reserved_after_minor
-        if not look.is_past or totals.payments or has_funds:
+        if totals.payments or has_funds or (not look.is_past and _has_spent(look, number, code)):
             lowest_ms = _time_of_lowest(latest, viewer, totals)
             days.append(AssetDay(totals, lowest_ms, used.get(code), settled, business_day))
     return tuple(days)
+
+
+def _has_spent(look: ReadSnapshot, account: int, code: str) -> bool:
+    """Return whether any amount of an asset has ever left the account."""
+    end = last_position_in(look.as_of.height)
+    return running_totals_at(look, account, asset_number(look, code), end).out_minor > 0
 
 
 def _party(look: ReadSnapshot, viewer: Viewer, account_: bytes) -> Party:
@@ -276,12 +288,11 @@ def _rejected(
     newest first. They include those that the ISO 20022 gateway rejected.
     """
     read_history = partial(history, look, viewer, payer.account)
-    results: list[tuple[Sequence[Line | KnownPayment], bool]] = [
-        _fill_page(
-            read_history, PaymentQuery(status=status, from_ms=since_ms, markers=Markers.NONE)
-        )
-        for status in (Status.REJECTED, Status.EXPIRED)
-    ]
+    results: list[tuple[Sequence[Line | KnownPayment], bool]] = []
+    for status in (Status.REJECTED, Status.EXPIRED):
+        query = PaymentQuery(status=status, from_ms=since_ms, markers=Markers.NONE)
+        lines, has_more = _fill_page(read_history, query)
+        results.append((lines, has_more))
     if viewer.staff_bank is not None:
         query = PaymentQuery(
             other=payer.account,

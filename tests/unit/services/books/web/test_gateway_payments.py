@@ -60,9 +60,13 @@ def ledger() -> QueueTown:
     return build_gateway_ledger()
 
 
-@pytest.fixture(scope="module")
-def stage(ledger, tmp_path_factory) -> Iterator[PagesStage]:
-    with gateway_stage(tmp_path_factory.mktemp("gateway"), ledger) as running:
+@pytest.fixture(
+    scope="module", params=["sqlite", pytest.param("postgresql", marks=pytest.mark.slow)]
+)
+def stage(request, ledger, tmp_path_factory) -> Iterator[PagesStage]:
+    is_sqlite = request.param == "sqlite"
+    url = "" if is_sqlite else request.getfixturevalue("server").new_database()
+    with gateway_stage(tmp_path_factory.mktemp("gateway"), ledger, url) as running:
         yield running
 
 
@@ -150,6 +154,7 @@ def test_markers_do_not_hide_rejections_on_the_home_page(treasurer, monkeypatch,
     for amount in ("654,321.00 USD", "777.77 USD", "88.88 USD", "5.00 USD"):
         assert amount in box
     assert "DS02" not in box
+    assert "CHF" not in treasurer.open("/").text
 
 
 def test_pages_and_spreadsheets_never_show_a_markers_amount(stage, ledger, treasurer):
@@ -228,8 +233,9 @@ async def test_account_history_skips_markers_and_shows_uetrs(stage, ledger, caps
     assert "0.01" not in table
 
 
-def test_messages_of_an_earlier_release_are_indexed(ledger, tmp_path):
-    with gateway_stage(tmp_path, ledger) as stage:
+@pytest.mark.slow
+def test_messages_of_an_earlier_release_are_indexed(ledger, tmp_path, url):
+    with gateway_stage(tmp_path, ledger, url) as stage:
         token = stage.bank(ledger.alder)
         for table in (MESSAGES, PASSED):
             clear = update(table).values(end_to_end_token=None, reference_token=None)
@@ -240,8 +246,9 @@ def test_messages_of_an_earlier_release_are_indexed(ledger, tmp_path):
             assert search_api(stage, token, payment.end_to_end_id)[0].uetr == payment.uetr
 
 
-def test_erasure_removes_the_message_and_keeps_others_searchable(ledger, tmp_path):
-    with gateway_stage(tmp_path, ledger) as stage:
+@pytest.mark.slow
+def test_erasure_removes_the_message_and_keeps_others_searchable(ledger, tmp_path, url):
+    with gateway_stage(tmp_path, ledger, url) as stage:
         token, vault = stage.bank(ledger.alder), stage.vault
         books = SimpleNamespace(keys=vault, database=stage.database)
         kinds = [PASSED_RECORDS, GATEWAY_RECORDS]

@@ -143,6 +143,7 @@ def test_only_an_intraday_deadline_makes_a_time_specific_obligation(treasurer):
     assert (flow.timed, flow.timed_minor, flow.missed) == (1, 2 * MILLION, 1)
 
 
+@pytest.mark.slow
 def test_home_page_has_the_totals_of_the_business_date(tmp_path):
     ledger = queue_town()
     with PagesStage(tmp_path, ledger.town, "UTC") as stage:
