@@ -30,29 +30,29 @@ AUDITOR_ID = 1001
 STOP_SECONDS_MAX = 60.0
 
 
-def why_release_unavailable() -> str | None:
-    """Return the reason why git cannot provide the previous release, or None if it can."""
+def why_release_unavailable(commit: str = EARLIER) -> str | None:
+    """Return the reason why git cannot provide an earlier release, or None if it can."""
     if shutil.which("git") is None or not (ROOT / ".git").exists():
         return "the previous release is unavailable because this is not a git checkout"
-    look = ["git", "cat-file", "-e", f"{EARLIER}^{{commit}}"]
+    look = ["git", "cat-file", "-e", f"{commit}^{{commit}}"]
     if subprocess.run(look, cwd=ROOT, capture_output=True, check=False).returncode != 0:
         return (
-            f"the previous release (commit {EARLIER}) is not in this clone; if it is shallow, run "
+            f"the previous release (commit {commit}) is not in this clone; if it is shallow, run "
             "`git fetch --unshallow`"
         )
     return None
 
 
-def earlier_release(folder: Path) -> str:
-    """Unpack the previous release into `folder`, and return the path of a Python interpreter that
+def earlier_release(folder: Path, commit: str = EARLIER, version: str = EARLIER_VERSION) -> str:
+    """Unpack an earlier release into `folder`, and return the path of a Python interpreter that
     imports it.
 
     Raises `ScriptError` if git does not have that commit.
     """
-    if why := why_release_unavailable():
+    if why := why_release_unavailable(commit):
         raise ScriptError(why)
     packed = folder / "earlier.tar"
-    subprocess.run(["git", "archive", "--output", str(packed), EARLIER], cwd=ROOT, check=True)
+    subprocess.run(["git", "archive", "--output", str(packed), commit], cwd=ROOT, check=True)
     source = folder / "earlier"
     shutil.unpack_archive(packed, source)
     packed.unlink()
@@ -62,10 +62,10 @@ def earlier_release(folder: Path) -> str:
     # Directories listed in a .pth file are searched, but their own .pth files, which point to this
     # checkout, are not read.
     (site / "earlier.pth").write_text(f"{source}\n{sysconfig.get_path('purelib')}\n")
-    named = site / f"tallystick-{EARLIER_VERSION}.dist-info"
+    named = site / f"tallystick-{version}.dist-info"
     named.mkdir()
     (named / "METADATA").write_text(
-        f"Metadata-Version: 2.1\nName: tallystick\nVersion: {EARLIER_VERSION}\n"
+        f"Metadata-Version: 2.1\nName: tallystick\nVersion: {version}\n"
     )
     python = source / ".venv" / "bin" / "python"
     where = "import tallystick.node; print(tallystick.node.__file__)"
