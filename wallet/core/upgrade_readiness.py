@@ -68,7 +68,23 @@ LEVEL_FEATURES: Final[Mapping[int, tuple[str, ...]]] = {
         "an asset can have a business day with cut-offs, which apply only to such payments",
         "upgrade gateways and the books service first; apps that only pay are not affected",
     ),
-    7: ("stricter rules for dual approval, legal orders, netting and the cost of a block",),
+    7: (
+        "dual approval needs two people; below this level, one reviewer can seize money alone",
+        "a bank cannot answer for the network's screening, or seize past the network's limits",
+        "orders block each asset separately, and the freeze authority can reach reserved funds",
+        (
+            "every interbank payment of a root or settlement account obeys the close and the "
+            "urgent queue, so a plain payment can be rejected where it used to settle"
+        ),
+        "money that a void, an expiry or a partial capture releases stops counting towards limits",
+        "one bank's unfunded payments no longer reduce what netting settles for other banks",
+        "the execution time and the size of every block are limited",
+        (
+            "each bank must then run `tallystick account replace-seed`; until it has, other banks "
+            "can work out its root account's balances and daily totals"
+        ),
+        "upgrade every books service first; apps that support level 6 keep working",
+    ),
 }
 """User-facing descriptions of what each protocol level adds."""
 
