@@ -212,6 +212,7 @@ def _customer_payment(payment: Element, message: Element) -> values.CustomerTran
         remittance=_remittance(payment.find("RmtInf")),
         from_time=payment.words("SttlmTmReq/FrTm"),
         reject_time=payment.words("SttlmTmReq/RjctTm"),
+        till_time=payment.words("SttlmTmReq/TillTm"),
     )
 
 
@@ -238,6 +239,7 @@ def _bank_payment(payment: Element, message: Element) -> values.BankTransfer:
         covers=None if covered is None else _underlying(covered),
         from_time=payment.words("SttlmTmReq/FrTm"),
         reject_time=payment.words("SttlmTmReq/RjctTm"),
+        till_time=payment.words("SttlmTmReq/TillTm"),
     )
 
 

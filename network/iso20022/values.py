@@ -153,6 +153,8 @@ class CustomerTransfer:
     """The earliest time at which it may settle on its settlement date."""
     reject_time: str | None = None
     """The time on its settlement date at which it is rejected if it has not settled."""
+    till_time: str | None = None
+    """The time on its settlement date by which it should settle. It may still settle later."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -182,6 +184,8 @@ class BankTransfer:
     """The earliest time at which it may settle on its settlement date."""
     reject_time: str | None = None
     """The time on its settlement date at which it is rejected if it has not settled."""
+    till_time: str | None = None
+    """The time on its settlement date by which it should settle. It may still settle later."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -21,7 +21,10 @@ ATTEMPTS_MAX: Final = 10
 """Maximum number of attempts per UETR and message type. A search by UETR covers all of them."""
 
 _PREFIXES: Final = {"pacs.008": bytes(8), "pacs.009": b"pacs.009", "pacs.004": b"pacs.004"}
-_MESSAGE_TYPES: Final = {prefix: name for name, prefix in _PREFIXES.items()}
+_TYPES_BY_PREFIX: Final = {prefix: name for name, prefix in _PREFIXES.items()}
+
+MESSAGE_TYPES: Final = tuple(_PREFIXES)
+"""The message types that have separate ids for one UETR."""
 
 
 class UetrId(NamedTuple):
@@ -51,6 +54,14 @@ def attempt_id(id_: bytes, attempt: int) -> PaymentId:
     return PaymentId(id_[:8] + (attempt - 1).to_bytes(8, "big") + id_[16:])
 
 
+def next_attempt_id(id_: bytes) -> PaymentId | None:
+    """Return the id of the attempt that follows this one, or None if there can be none."""
+    parsed = parse_uetr_id(id_)
+    if parsed is None or parsed.attempt == ATTEMPTS_MAX:
+        return None
+    return attempt_id(id_, parsed.attempt + 1)
+
+
 def attempt_ids(id_: bytes) -> list[PaymentId]:
     """Return the ids of all possible attempts of a payment, in order.
 
@@ -70,9 +81,20 @@ def ids_for_uetr(uetr: str) -> list[PaymentId]:
     return [id_ for name in _PREFIXES for id_ in attempt_ids(payment_id(name, uetr))]
 
 
+def return_ids_of(id_: bytes) -> list[PaymentId]:
+    """Return the ids of all attempts to return a payment with a pacs.004, in order.
+
+    There are none for a payment without a UETR, or for a return.
+    """
+    parsed = parse_uetr_id(id_)
+    if parsed is None or parsed.message_type == "pacs.004":
+        return []
+    return attempt_ids(payment_id("pacs.004", parsed.uetr))
+
+
 def parse_uetr_id(id_: bytes) -> UetrId | None:
     """Return the message type, UETR and attempt that an id encodes, or None if it encodes none."""
-    message_type = _MESSAGE_TYPES.get(bytes(id_[:8]))
+    message_type = _TYPES_BY_PREFIX.get(bytes(id_[:8]))
     attempt = int.from_bytes(id_[8:16], "big") + 1
     if message_type is None or attempt > ATTEMPTS_MAX:
         return None

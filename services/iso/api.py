@@ -18,7 +18,8 @@ from typing import Final
 from aiohttp import web
 from prometheus_client import CollectorRegistry
 
-from tallystick.network.proofs.payment_details import uetr_of
+from tallystick.network.iso20022.status_writer import status_in
+from tallystick.network.proofs.uetr_ids import MESSAGE_TYPES, attempt_ids, ids_for_uetr, payment_id
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.auth.tokens import Principal, Scope
@@ -40,8 +41,8 @@ from tallystick.services.iso import store
 from tallystick.services.iso.inbox import Inbox
 from tallystick.services.iso.intake import Intake
 from tallystick.services.iso.interbank.peer_client import PATH
-from tallystick.services.iso.message_ids import payment_ids
 from tallystick.services.iso.metrics import GatewayMetrics
+from tallystick.services.iso.payment_status import Verdict
 from tallystick.services.iso.responses import GatewayResponses
 from tallystick.services.iso.worker import GatewayWorker
 from tallystick.wallet.errors import WalletError
@@ -141,7 +142,7 @@ class ApiParts:
     answer_s: float
     token_file: Path | None = None
     """The gateway's own token. Its subject may use the gateway without the scope `gateway`."""
-    status_from_ledger: Callable[[str], Awaitable[bytes | None]] | None = None
+    status_from_ledger: Callable[[str, str | None], Awaitable[bytes | None]] | None = None
     """Returns the pacs.002 for a UETR that the store lacks, for example after a restore."""
 
 
@@ -204,21 +205,36 @@ async def _submit_messages(request: web.Request) -> web.Response:
 
 async def _answers(request: web.Request) -> web.Response:
     """Handle `GET /v1/iso20022/{uetr}`: return the latest status reports for a UETR."""
-    parts, uetr = _authorized_parts(request), request.match_info["uetr"]
+    parts, uetr = _authorized_parts(request), request.match_info["uetr"].lower()
     try:
-        keys = payment_ids(uetr.lower())
+        ids = ids_for_uetr(uetr)
     except Refused as refused:
         raise Refused(RejectReason.BAD_REQUEST, refused.detail) from None
-    rows = await parts.database.read(store.found, keys)
-    found = await _await_responses(parts, [row.number for row in rows.values()], 0.0)
-    if not found and parts.status_from_ledger is not None:
-        report = await parts.status_from_ledger(uetr.lower())
-        found = [] if report is None else [report]
-    if not found:
-        raise Refused(
-            RejectReason.NOT_FOUND, f"no payment with UETR {uetr_of(keys[0])} has been received"
-        )
-    return _xml(found)
+    rows = await parts.database.read(store.found, ids)
+    reports = []
+    for message_type in MESSAGE_TYPES:
+        attempts = [rows[id_] for id_ in attempt_ids(payment_id(message_type, uetr)) if id_ in rows]
+        if attempts:
+            reports += await _latest_reports(parts, uetr, message_type, attempts[-1])
+    if not reports and parts.status_from_ledger is not None:
+        report = await parts.status_from_ledger(uetr, None)
+        reports = [] if report is None else [report]
+    if not reports:
+        raise Refused(RejectReason.NOT_FOUND, f"no payment with UETR {uetr} has been received")
+    return _xml(reports)
+
+
+async def _latest_reports(
+    parts: ApiParts, uetr: str, message_type: str, row: store.Row
+) -> list[bytes]:
+    """Return the responses to a payment's last stored attempt, unless a later one supersedes it."""
+    reports = await _await_responses(parts, [row.number], 0.0)
+    stored = status_in(reports[0]) if reports else None
+    if stored and Verdict(*stored).allows_later_attempt and parts.status_from_ledger is not None:
+        report = await parts.status_from_ledger(uetr, message_type)
+        if report is not None and (current := status_in(report)) and current[:2] != stored[:2]:
+            return [report]
+    return reports
 
 
 async def _await_responses(parts: ApiParts, numbers: Sequence[int], seconds: float) -> list[bytes]:

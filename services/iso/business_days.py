@@ -50,7 +50,7 @@ async def business_days(
     named = {currency for _, currency in wanted}
     calendars: dict[str, CalendarRecord] = {}
     for currency in named.intersection(known):
-        if (calendar := await rules.calendar(currency, fresh=True)) is None:
+        if (calendar := await rules.calendar(currency, since_ms=now_ms)) is None:
             return [_NOT_READABLE]
         calendars[currency] = calendar
     return [

@@ -100,6 +100,10 @@ class IsoConfig:
     """Seconds after which a queued payment without `RjctTm` expires, from protocol level 6. With
     `may_wait`, `hold_for_s` applies instead.
     """
+    allow_past_dates: bool = False
+    """Whether a payment whose value date has closed is paid on the current business day instead of
+    rejected. It applies only to currencies with a calendar.
+    """
     log_level: Literal["debug", "info", "warning", "error"] = "info"
     """Minimum level to log."""
 

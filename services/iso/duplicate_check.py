@@ -9,7 +9,8 @@ cancels or reports a payment.
 
 import asyncio
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from datetime import date
 from typing import Final
 
 from tallystick.network.proofs.outcome_checks import moved_in
@@ -17,17 +18,21 @@ from tallystick.network.proofs.payment_details import payment_in
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.errors import Refused, present
 from tallystick.network.wire.ids import AccountId, PaymentId
-from tallystick.network.wire.reason_codes import BY_NUMBER
-from tallystick.network.wire.transactions import Seize
+from tallystick.network.wire.reason_codes import BY_NUMBER, RejectReason
+from tallystick.network.wire.transactions import Instruction, Seize
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.services.books.cursor import Place, place_at
 from tallystick.services.books.read_snapshot import Books, ReadSnapshot
 from tallystick.services.iso.payment_lookup import use_of_id
 from tallystick.services.iso.payment_status import (
+    DATE_WITHDRAWN,
     OPEN,
+    QUEUED,
     SETTLED,
     Verdict,
     expired,
+    missed_date_id,
+    missed_date_in,
     refusal_in,
     rejected,
     waiting,
@@ -44,6 +49,7 @@ LOOKUP_TIMEOUT_S: Final = 5.0
 CONCURRENT_LOOKUPS_MAX: Final = 16
 """Maximum number of concurrent lookups, for ids that need an individual query."""
 
+_LEFT_QUEUE: Final = (RejectReason.REVOKED, RejectReason.NOT_FUNDED)
 _BOOKS_BEHIND: Final = Verdict(
     OPEN,
     None,
@@ -66,6 +72,10 @@ class EarlierTransaction:
     """The note, if the transaction is a marker (`wallet.core.marker_transactions`)."""
     interim: Interim | None = None
     """The verified outcome, if the transaction is pending. It is needed to cancel it."""
+    has_left_queue: bool = False
+    """Whether it was revoked from the queue or expired in it."""
+    earliest_ms: int = 0
+    """The earliest time of a timed payment, if its receipt is available."""
 
     @property
     def is_unknown(self) -> bool:
@@ -97,8 +107,31 @@ class DuplicateCheck:
 
         Ids that are missing from the result were never used. `account` defaults to the wallet's.
         """
+        account = account or self._wallet.account
+        used = await self._look_up_ids(ids, account)
+        # A marker says if a payment left the queue because its date was withdrawn (`value_dates`).
+        left_queue = {missed_date_id(id_): id_ for id_ in used if used[id_].has_left_queue}
+        for marker_id, marker in (await self._look_up_ids(list(left_queue), account)).items():
+            id_ = left_queue[marker_id]
+            if marker.is_unknown:
+                used[id_] = marker
+            elif missed_date_in(marker.note) is not None:
+                used[id_] = replace(used[id_], verdict=DATE_WITHDRAWN)
+        return used
+
+    async def missed_dates(self, ids: Sequence[bytes]) -> dict[bytes, date | None]:
+        """Return the value date that the ledger records as missed for each of these payments.
+
+        A payment without a record is omitted. Its date is None if the lookup failed.
+        """
+        payment_ids = {missed_date_id(id_): id_ for id_ in ids}
+        markers = await self._look_up_ids(list(payment_ids), self._wallet.account)
+        return {payment_ids[id_]: missed_date_in(marker.note) for id_, marker in markers.items()}
+
+    async def _look_up_ids(
+        self, ids: Sequence[bytes], account: AccountId
+    ) -> dict[bytes, EarlierTransaction]:
         wallet = self._wallet
-        account = account or wallet.account
         left = sorted(await perhaps_used(wallet.endpoints, wallet.checker, account, ids))
         found: dict[bytes, EarlierTransaction] = {}
         for at in range(0, len(left), CONCURRENT_LOOKUPS_MAX):
@@ -121,7 +154,7 @@ class DuplicateCheck:
         except WalletError as error:
             return error
         if not isinstance(found, NoOutcome):
-            return earlier_of(found)
+            return earlier_of(found, self._wallet.now_ms())
         if found.ever:
             return None
         try:
@@ -145,14 +178,17 @@ class DuplicateCheck:
             return EarlierTransaction(_BOOKS_BEHIND) if is_behind else None
         note = (use.request or b"") if use.payee == account else b""
         if use.status == Status.SETTLED:
-            verdict = Verdict(SETTLED, entry=str(place_at(use.position)))
+            verdict = Verdict(SETTLED, settled_ms=use.time_ms, entry=str(place_at(use.position)))
         elif use.status in (Status.HELD, Status.QUEUED):
             verdict = waiting(BY_NUMBER.get(use.reason))
         elif use.status == Status.EXPIRED:
             verdict = expired(BY_NUMBER[use.reason])
         else:
             verdict = refusal_in(note) or rejected(BY_NUMBER[use.reason])
-        return EarlierTransaction(verdict, use.payee, use.asset, use.amount_minor, note)
+        has_left_queue = BY_NUMBER.get(use.reason) in _LEFT_QUEUE
+        return EarlierTransaction(
+            verdict, use.payee, use.asset, use.amount_minor, note, has_left_queue=has_left_queue
+        )
 
 
 def unknown(why: str) -> EarlierTransaction:
@@ -160,7 +196,7 @@ def unknown(why: str) -> EarlierTransaction:
     return EarlierTransaction(Verdict(OPEN, None, why))
 
 
-def earlier_of(outcome: ReceiptOutcome) -> EarlierTransaction:
+def earlier_of(outcome: ReceiptOutcome, now_ms: int) -> EarlierTransaction:
     """Extract a transaction's status, payee and amount from its ledger receipt."""
     receipt = present(outcome.receipt, "the outcome has no receipt")
     signed = decode(receipt.transaction)
@@ -171,7 +207,20 @@ def earlier_of(outcome: ReceiptOutcome) -> EarlierTransaction:
     if paid is None:
         return EarlierTransaction(verdict)
     interim = outcome if isinstance(outcome, Interim) else None
-    return EarlierTransaction(verdict, paid.payee, paid.asset, paid.amount_minor, note, interim)
+    earliest_ms = signed.earliest_ms if isinstance(signed, Instruction) else 0
+    if interim is not None and interim.is_queued and earliest_ms <= now_ms:
+        verdict = QUEUED
+    has_left_queue = isinstance(outcome, Rejected | Expired) and outcome.reason in _LEFT_QUEUE
+    return EarlierTransaction(
+        verdict,
+        paid.payee,
+        paid.asset,
+        paid.amount_minor,
+        note,
+        interim,
+        has_left_queue,
+        earliest_ms,
+    )
 
 
 def status_for_outcome(outcome: ReceiptOutcome) -> Verdict:

@@ -45,6 +45,19 @@ def dates_in(message: Message) -> list[tuple[str, str]]:
     return []
 
 
+def value_date(payment: Message) -> date:
+    """Return the date on which a single payment asks to be paid."""
+    ((_, requested),) = dates_in(payment)
+    return date.fromisoformat(requested[:10])
+
+
+def till_time(payment: Message) -> str | None:
+    """Return the time of day by which a payment should settle (`TillTm`), if it states one."""
+    content = payment.content
+    clock = content.till_time if isinstance(content, CustomerTransfer | BankTransfer) else None
+    return clock.strip() if clock else None
+
+
 def _is_ahead(said: str, now: datetime) -> bool:
     """Return whether a date or date-time is in the future. A plain date's UTC offset is ignored."""
     day, clock = date.fromisoformat(said[:10]), said.partition("T")[2]

@@ -6,9 +6,8 @@ settled, the recall is forwarded to the payee's bank, and is answered finally wh
 returned or that bank declines (`recall_responses`). Otherwise it waits for the payment's outcome.
 """
 
-import asyncio
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from typing import Final, NamedTuple, Protocol
 
@@ -21,7 +20,6 @@ from tallystick.network.iso20022.status_writer import (
     payment_status,
     recall_resolution,
     rejection_file,
-    status_in,
 )
 from tallystick.network.iso20022.values import (
     BusinessDayRequest,
@@ -33,6 +31,7 @@ from tallystick.network.iso20022.values import (
     ReportRequest,
     StatusRequest,
 )
+from tallystick.network.proofs.uetr_ids import next_attempt_id, payment_id
 from tallystick.network.wire.errors import OperationalError, Refused, broken
 from tallystick.network.wire.money import format_amount
 from tallystick.services.iso import store
@@ -41,31 +40,25 @@ from tallystick.services.iso.business_days import business_days
 from tallystick.services.iso.interbank.sender import DeliveryFailure, OutboundNotice
 from tallystick.services.iso.message_ids import (
     PAYMENT_CONTENT_TYPES,
-    payment_id,
-    payment_ids,
     response_message_id,
 )
-from tallystick.services.iso.payment_lookup import settled
-from tallystick.services.iso.payment_processor import Ledger, PaymentProcessor
+from tallystick.services.iso.payment_finder import COVERED, FoundPayment, PaymentFinder
+from tallystick.services.iso.payment_lookup import settled, settled_with_uetr
+from tallystick.services.iso.payment_processor import Ledger
 from tallystick.services.iso.payment_status import OPEN, OTHER_CONTENT, REJECTED, SETTLED, Verdict
 from tallystick.services.iso.recall_responses import DECLINED, notices_for, refusal_of, refusal_text
 from tallystick.services.iso.report_requests import requested_reports
-from tallystick.services.iso.responses import GatewayResponses, Reply
-from tallystick.services.iso.stored_messages import unsealed
-from tallystick.services.iso.tables import State
+from tallystick.services.iso.responses import Reply
 from tallystick.services.personal_data.vault import Vault
 
 UNKNOWN_UETR_TEXT: Final = (
     "No payment with this UETR has been received. It is safe to resend it: it is paid at most once."
 )
-COVERED: Final = "AG03"
-"""The reason for rejecting a pacs.008 that a pacs.009 with the same UETR settles."""
 _STATUS_REQUEST: Final = (
     '<Document xmlns="urn:iso:std:iso:20022:tech:xsd:pacs.028.001.03"><FIToFIPmtStsReq><GrpHdr>'
     "<MsgId>NOTPROVIDED</MsgId><CreDtTm>{now:%Y-%m-%dT%H:%M:%S}Z</CreDtTm></GrpHdr>"
     "<TxInf><OrgnlUETR>{uetr}</OrgnlUETR></TxInf></FIToFIPmtStsReq></Document>"
 )
-_NOT_ON_LEDGER: Final = Verdict(OPEN, None, "The payment has not reached the ledger yet.")
 DECIDED: Final = ("CNCL", "RJCR")
 NO_REPORT: Final = "No report is available: the account has never held a currency."
 
@@ -78,15 +71,6 @@ class NoticeSender(Protocol):
     async def tell(
         self, bank: int, notices: Sequence[OutboundNotice]
     ) -> list[DeliveryFailure | None]: ...
-
-
-class FoundPayment(NamedTuple):
-    """A payment that was found in the gateway's database or on the ledger, with its status."""
-
-    key: bytes
-    """The payment's id on the ledger."""
-    verdict: Verdict
-    row: store.Row | None
 
 
 class Resolution(NamedTuple):
@@ -114,10 +98,9 @@ class InquiryHandler:
     """Answers status requests, recalls and report requests. Implements `InquiryResponder`."""
 
     vault: Vault
-    answers: GatewayResponses
+    finder: PaymentFinder
     reporter: Reporter
     ledger: Ledger
-    paying: PaymentProcessor
     telling: NoticeSender | None
     by: Writer
     account: bytes
@@ -225,19 +208,10 @@ class InquiryHandler:
         """Return a pacs.002 with the current status of each payment in the request."""
         replies = []
         for place, asked in enumerate(request.payments, 1):
-            found = await self._payment(asked.original)
+            found = await self.finder.find(asked.original)
             said = Verdict(OPEN, None, UNKNOWN_UETR_TEXT) if found is None else found.verdict
             number = response_message_id(row.key, str(place))
-            content = payment_status(
-                self.by,
-                message,
-                place,
-                said.status,
-                said.reason,
-                said.text,
-                _received_at(row),
-                number,
-            )
+            content = self._status_report(message, place, said, _received_at(row), number)
             replies.append(Reply(row, "STAT", number, content))
         return replies
 
@@ -258,7 +232,7 @@ class InquiryHandler:
         self, row: store.Row, message: Message, recalled: RecalledPayment
     ) -> Resolution:
         original = recalled.original
-        found = await self._payment(original)
+        found = await self.finder.find(original)
         if found is None:
             return Resolution("RJCR", "NOOR", "No payment with this UETR has been received.")
         key, said = await self._cancelled(found, original)
@@ -296,28 +270,33 @@ class InquiryHandler:
             if (key := keys.pop(0)) in cancelled:
                 continue
             cancelled.add(key)
-            verdict = await self._cancel(key, found)
+            key, verdict = await self._cancel(key, found)
             if verdict.reason == COVERED:
                 keys.append(cover)
             elif verdict.status != REJECTED or verdict.reason == OTHER_CONTENT:
                 return key, verdict
         return key, verdict
 
-    async def _cancel(self, key: bytes, found: FoundPayment) -> Verdict:
-        """Cancel one ledger id if that is still possible, and return its status."""
-        earlier, row = await self.ledger.refusals.cancel(key), found.row
+    async def _cancel(self, key: bytes, payment: FoundPayment) -> tuple[bytes, Verdict]:
+        """Cancel a payment if that is still possible, and return its last id and status.
+
+        After a missed value date, the next attempt is cancelled too, because it may be on its way.
+        """
+        earlier, row = await self.ledger.refusals.cancel(key), payment.row
         if row is not None and row.key == key:
             database = self.reporter.books.database  # have the worker answer it immediately
             await database.write(store.postpone, [row.number], self.ledger.wallet.now_ms())
-            if not found.verdict.is_final:  # it may have settled under a former id
-                return await self._current(row)
-        return earlier.verdict
+        if earlier.verdict.has_missed_date and (next_id := next_attempt_id(key)):
+            return await self._cancel(next_id, payment)
+        if row is not None and row.key == key and not payment.verdict.is_final:
+            return key, await self.finder.current_status(row)  # a former id may have settled
+        return key, earlier.verdict
 
     async def _needs_cover(self, row: store.Row | None) -> bool:
         """Return whether a stored payment is a pacs.008 that a covering pacs.009 settles."""
         if row is None:
             return False
-        (message,) = await asyncio.to_thread(unsealed, self.vault, [(row.people, row.sealed)])
+        (message,) = await self.finder.decrypt_messages([row])
         content = None if message is None else message.content
         return isinstance(content, CustomerTransfer) and content.settlement_method == "COVE"
 
@@ -330,7 +309,7 @@ class InquiryHandler:
         books, uetr = self.reporter.books, recalled.original.ids.uetr or ""
         paid = await books.ask(settled, [key], self.account)
         bank = paid[0].payee_bank if paid else None
-        for each in await books.ask(settled, [payment_id("pacs.004", uetr)]) if paid else ():
+        for each in await books.ask(settled_with_uetr, uetr, "pacs.004") if paid else ():
             if (each.payer_bank, each.payee, each.asset) == (bank, self.account, paid[0].asset):
                 exponent = self.ledger.wallet.terms.decimals(each.asset)
                 back, of = (format_amount(x.amount_minor, exponent) for x in (each, paid[0]))
@@ -354,73 +333,34 @@ class InquiryHandler:
             "PDCR", None, "The payment has settled. The payee's bank has been asked to return it."
         )
 
-    async def status_from_ledger(self, uetr: str) -> bytes | None:
+    async def status_from_ledger(self, uetr: str, message_type: str | None) -> bytes | None:
         """Return a status report (pacs.002) for the payment with this UETR, or None if there is no
         such payment.
 
         The payment is found on the ledger even if the gateway's database lacks it. `uetr` must be
-        valid.
+        valid. `message_type` distinguishes a payment from its cover and its return.
         """
         now = datetime.fromtimestamp(self.ledger.wallet.now_ms() / 1_000, UTC)
         (message,) = read([_STATUS_REQUEST.format(now=now, uetr=uetr).encode()])
         if not isinstance(message.content, StatusRequest):
             broken("the gateway's own status request is invalid")
-        found = await self._payment(message.content.payments[0].original)
+        original = message.content.payments[0].original
+        found = await self.finder.find(replace(original, message_name=message_type))
         if found is None:
             return None
         said = found.verdict
         number = response_message_id(found.key, f"ledger {said.status}")
-        return payment_status(self.by, message, 1, said.status, said.reason, said.text, now, number)
+        return self._status_report(message, 1, said, now, number)
 
-    async def _payment(self, original: Original) -> FoundPayment | None:
-        """Return the payment that a status request or recall refers to, with its current status.
-
-        A customer payment, its cover and its return share a UETR, so the original message name
-        selects one. If there is no name, or the named payment is settled by a cover, a payment that
-        was not rejected is preferred.
-        """
-        uetr, name = original.ids.uetr or "", (original.message_name or "")[:8]
-        found = await self._payments(payment_ids(uetr))
-        meant, of_return = payment_id(name, uetr), payment_id("pacs.004", uetr)
-        named = [each for each in found if each.key == meant and each.verdict.reason != COVERED]
-        found.sort(key=lambda each: each.verdict.status == REJECTED)
-        others = [each for each in found if not name or of_return not in (meant, each.key)]
-        return next(iter(named or others), None)
-
-    async def _payments(self, keys: Sequence[bytes]) -> list[FoundPayment]:
-        """Return the payments with these ids and their statuses. A status is read from the ledger
-        unless the gateway has already stored a final response.
-        """
-        rows = await self.reporter.books.database.read(store.found, keys)
-        rows = {key: row for key, row in rows.items() if row.state is not State.CHECKED}
-        answers = await self.answers.of([row.number for row in rows.values()])
-        used = await self.ledger.before.among([key for key in keys if key not in rows])
-        found = []
-        for key in keys:
-            if (row := rows.get(key)) is not None:
-                said = _verdict_in(answers.get(row.number, ()))
-                found.append(
-                    FoundPayment(key, said if said.is_final else await self._current(row), row)
-                )
-            elif key in used:
-                found.append(FoundPayment(key, used[key].verdict, None))
-        return found
-
-    async def _current(self, row: store.Row) -> Verdict:
-        """Return the ledger's status of a stored payment."""
-        (message,) = await asyncio.to_thread(unsealed, self.vault, [(row.people, row.sealed)])
-        if message is not None:
-            return await self.paying.status((row, message)) or _NOT_ON_LEDGER
-        earlier = (await self.ledger.before.among([row.key])).get(row.key)
-        return _NOT_ON_LEDGER if earlier is None else earlier.verdict
-
-
-def _verdict_in(answers: Sequence[tuple[str, bytes]]) -> Verdict:
-    """Return the status in a payment's stored responses, or PDNG if there is none."""
-    for _, content in answers:
-        if (said := status_in(content)) is not None:
-            return Verdict(*said)
-    return Verdict(OPEN)
+    def _status_report(
+        self, request: Message, position: int, verdict: Verdict, now: datetime, number: str
+    ) -> bytes:
+        """Return the pacs.002 for the payment at this position in a status request."""
+        status = verdict.status, verdict.reason, verdict.text
+        settled, entry = verdict.settlement_time, verdict.entry
+        return payment_status(
+            self.by, request, position, *status, now, number, settled=settled, entry=entry
+        )
 
 
 def _received_at(row: store.Row) -> datetime:

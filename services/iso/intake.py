@@ -3,19 +3,20 @@ processing only if the whole file is valid.
 
 Nothing is paid from a file that contains an error or a future-dated payment that the ledger cannot
 queue. Duplicates are detected here: a repeated message gets its original response again, and a
-different message with the same UETR is rejected individually. `worker` processes the messages.
+different message with the same UETR is left to `payment_attempts`. `worker` processes the messages.
 """
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import datetime, tzinfo
-from itertools import islice
+from itertools import chain, islice
 from secrets import randbits
 from typing import Final
 
 from tallystick.network.iso20022.errors import Unreadable
 from tallystick.network.iso20022.messages import Message, read_in_parts
+from tallystick.network.proofs.uetr_ids import attempt_ids
 from tallystick.services.books.database import Database
 from tallystick.services.iso import store
 from tallystick.services.iso.execution_dates import FUTURE_DATE, future_date_error
@@ -155,6 +156,7 @@ class Intake:
             new, changed = await legacy.rekeyed(new, some)
             if changed is not None:
                 raise _reused_id(changed)
+            new = await self._with_attempt_keys(new, some)
             keys = {each.key for each in new}
             known = await self._known(keys)
             files = [it for it in some if is_summary(it) and key_of(it) not in known]
@@ -168,6 +170,19 @@ class Intake:
                 ]
                 new = [each for each in new if each.key not in others]
             await self._database.write(store.add, taken.file, new, self._now_ms())
+
+    async def _with_attempt_keys(
+        self, new: Sequence[New], messages: Sequence[Message]
+    ) -> list[New]:
+        """Give each copy of a payment's later attempt the key under which that is stored."""
+        later_ids = [attempt_ids(entry.key)[1:] for entry in new]
+        stored = await self._known(chain.from_iterable(later_ids))
+        entries = list(new)
+        for position, message in enumerate(messages):
+            for id_ in stored.keys() & later_ids[position]:
+                if duplicate_hash(stored[id_][1]) == duplicate_hash(message):
+                    entries[position] = replace(new[position], key=id_)
+        return entries
 
     async def _validate(self, messages: Sequence[Message], now: datetime) -> None:
         """Raise `_BadFile` at the first message that is invalid or too early."""

@@ -17,7 +17,7 @@ from tallystick.services.iso.duplicate_check import (
     DuplicateCheck,
     EarlierTransaction,
 )
-from tallystick.services.iso.message_ids import keys_of
+from tallystick.services.iso.message_ids import keys_of, uetr_in
 from tallystick.services.iso.payment_routes import Paid, Route, Routing, Verdicts
 from tallystick.services.iso.payment_status import (
     OPEN,
@@ -54,7 +54,7 @@ class LedgerStatus:
         aliases = {
             (row.key, alias)
             for row, message in payments
-            if message.order
+            if message.order and uetr_in(message) is None
             for alias in keys_of(message)
             if alias != row.key
         }

@@ -2,8 +2,8 @@
 regardless of how it arrives.
 
 A payment's key is its id on the ledger. It is derived from the UETR as in `tallystick pay`, so a
-manual payment with the same UETR counts as the same payment. Bank transfers and returns share the
-UETR of their customer payment, so their ids also include the message type.
+manual payment with the same UETR counts as the same payment (`network.proofs.uetr_ids`). A message
+arrives with the id of the first attempt, and `payment_attempts` may move it to a later one.
 """
 
 import re
@@ -14,14 +14,17 @@ from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.values import (
     Agent,
     BankTransfer,
+    BusinessDayRequest,
     CustomerTransfer,
     Initiation,
     Party,
     Recall,
     RecallResolution,
+    ReportRequest,
     Return,
+    StatusRequest,
 )
-from tallystick.network.proofs.payment_details import id_from_uetr
+from tallystick.network.proofs.uetr_ids import attempt_ids, payment_id
 from tallystick.network.wire.digest import Tag
 from tallystick.network.wire.errors import broken
 
@@ -35,6 +38,7 @@ PAYMENT_CONTENT_TYPES: Final = {
 }
 """The message types that move money, and their content classes. In a pain.001, each order does."""
 
+_QUERIES: Final = (BusinessDayRequest, ReportRequest, StatusRequest)
 _MESSAGE: Final = Tag(b"tallystick/iso/message")
 _ANSWER: Final = Tag(b"tallystick/iso/answer")
 _OTHER: Final = Tag(b"tallystick/iso/other-content")
@@ -99,11 +103,13 @@ def legacy_key_of(message: Message, order: int | None = None) -> bytes | None:
 
 
 def keys_of(message: Message) -> tuple[bytes, ...]:
-    """Return the database keys under which a message may be stored: its current key and, if there
-    is one, the key that earlier software versions used.
+    """Return the database keys under which a message may be stored: the ids of its attempts,
+    or else its current key and any key that earlier software versions used.
 
     A message that conflicts with another one is stored under neither (`key_of_other_content`).
     """
+    if uetr_in(message) is not None:
+        return tuple(attempt_ids(key_of(message)))
     legacy = legacy_key_of(message)
     return (key_of(message),) if legacy is None else (key_of(message), legacy)
 
@@ -118,27 +124,15 @@ def duplicate_hash(message: Message) -> bytes:
     """Return a content hash that is equal for a message and its retransmission.
 
     A payment's message id and creation time are ignored. Many systems regenerate them for each
-    attempt, and would pay again if they received RJCT.
+    attempt, and would pay again if they received RJCT. A query's `BizMsgIdr` is included, because
+    T2 software writes NONREF in every `MsgId`.
     """
+    if isinstance(message.content, _QUERIES) and message.header is not None:
+        return _OTHER.hash(message.content_hash + message.header.message_id.encode())
     if not is_payment_message(message):
         return message.content_hash
     stamp = _ORDER_HEADER if message.order else _STAMP
     return _OTHER.hash(stamp.sub(b"", message.canonical, count=1))
-
-
-def payment_id(name: str, uetr: str) -> bytes:
-    """Return the ledger id of the payment with this message type and UETR."""
-    plain = id_from_uetr(uetr)
-    if name[:8] in ("pacs.008", "pain.001"):
-        return plain
-    return name[:8].encode().ljust(16, b"\0") + plain[16:]
-
-
-def payment_ids(uetr: str) -> list[bytes]:
-    """Return the ledger ids that a UETR can have: as a customer payment, bank transfer or
-    return.
-    """
-    return list(dict.fromkeys(payment_id(name, uetr) for name in PAYMENT_CONTENT_TYPES))
 
 
 def uetr_in(message: Message) -> str | None:

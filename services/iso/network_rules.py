@@ -22,6 +22,10 @@ HOLDS_LEVEL: Final = 3
 """The first protocol level at which a payment can be held."""
 QUEUES_LEVEL: Final = 6
 """The first protocol level with queues and business days."""
+BINDING_DAY_LEVEL: Final = 7
+"""The first protocol level that rejects a settlement account's plain interbank payments outside the
+business day and behind a queued payment with priority.
+"""
 REFRESH_S: Final = 15.0
 """The interval at which the state is read again."""
 
@@ -32,6 +36,9 @@ class Capabilities:
 
     level: int
     may_queue: bool
+    is_role_unknown: bool = False
+    """The token may not read whether the account is a settlement account."""
+    read_ms: int = 0
 
 
 class NetworkRules:
@@ -41,7 +48,8 @@ class NetworkRules:
         self._wallet = wallet
         self._bank = bank
         self._known: Capabilities | None = None
-        self._calendars: dict[str, CalendarRecord | None] = {}
+        self._calendars: dict[str, tuple[int, CalendarRecord | None]] = {}
+        """Each asset's calendar, with the time at which it was requested."""
 
     async def run(self) -> None:
         """Refresh the state until cancelled, so that a slow node does not delay payments."""
@@ -54,28 +62,41 @@ class NetworkRules:
         """Return the latest known capabilities, reading them first if there are none."""
         return self._known or await self.refresh()
 
+    async def for_signing(self, now_ms: int) -> Capabilities:
+        """Return the capabilities for a payment that is signed at `now_ms`.
+
+        The account's role is read again if a new one would make the ledger reject a plain payment.
+        """
+        known = await self.current()
+        is_plain = not (known.may_queue or known.is_role_unknown)
+        if is_plain and known.level >= BINDING_DAY_LEVEL and known.read_ms < now_ms:
+            return await self.refresh()
+        return known
+
     async def refresh(self) -> Capabilities:
         """Read the capabilities from the nodes, and drop the cached calendars."""
         level = 0 if self._known is None else self._known.level
+        read_ms = self._wallet.now_ms()
         try:
-            if level < QUEUES_LEVEL:
+            if level < BINDING_DAY_LEVEL:
                 level = max(level, await self._level())
             may_queue = level >= QUEUES_LEVEL and await self._is_settlement_account()
         except WalletError as error:
             raise OperationalError(f"cannot read the protocol level: {error.sentence}") from None
-        self._known, self._calendars = Capabilities(level, may_queue), {}
+        self._known = Capabilities(level, bool(may_queue), may_queue is None, read_ms)
+        self._calendars = {}
         return self._known
 
-    async def calendar(self, asset: str, *, fresh: bool = False) -> CalendarRecord | None:
+    async def calendar(self, asset: str, *, since_ms: int = 0) -> CalendarRecord | None:
         """Return an asset's proven calendar, `NO_CALENDAR`, or None if the token may not read it.
 
-        `fresh` bypasses the cache.
+        A cached calendar is used only if it was read at `since_ms` or later.
         """
         if (await self.current()).level < QUEUES_LEVEL:
             return NO_CALENDAR
-        if not fresh and asset in self._calendars:
-            return self._calendars[asset]
-        found = None
+        if asset in self._calendars and self._calendars[asset][0] >= since_ms:
+            return self._calendars[asset][1]
+        found, read_ms = None, self._wallet.now_ms()
         try:
             value = (await self._wallet.record(f"calendar/{asset}")).value
             found = NO_CALENDAR if value is None else CALENDAR_RECORD.decode(value)
@@ -83,7 +104,7 @@ class NetworkRules:
             if not _is_out_of_scope(error):
                 why = f"cannot read the {asset} calendar: {error.sentence}"
                 raise OperationalError(why) from None
-        self._calendars[asset] = found
+        self._calendars[asset] = read_ms, found
         return found
 
     async def _level(self) -> int:
@@ -99,7 +120,8 @@ class NetworkRules:
             raise OperationalError("cannot read the protocol level: no node responds")
         return min(levels)
 
-    async def _is_settlement_account(self) -> bool:
+    async def _is_settlement_account(self) -> bool | None:
+        """Return whether the account is a settlement account, or None if the token cannot tell."""
         wallet = self._wallet
         if wallet.account == wallet.terms.root_account(ParticipantId(self._bank)):
             return True
@@ -108,7 +130,7 @@ class NetworkRules:
         except Denied as error:
             if not _is_out_of_scope(error):
                 raise
-            return False
+            return None
         return value is not None and ROLE.decode(value).holder == wallet.account
 
 

@@ -9,8 +9,9 @@ from typing import NamedTuple
 from sqlalchemy import or_, select, true
 
 from tallystick.network.proofs.receipts import Status
+from tallystick.network.proofs.uetr_ids import attempt_ids, payment_id
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.cursor import Place, place_at
+from tallystick.services.books.cursor import Place, first_position_in, place_at
 from tallystick.services.books.projection.decoded_transactions import SEIZE
 from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.tables import id_end
@@ -32,6 +33,7 @@ class Booked:
     asset: str
     amount_minor: int
     position: int
+    id: bytes
 
     @property
     def place(self) -> Place:
@@ -53,12 +55,13 @@ def settled(look: ReadSnapshot, ids: Sequence[bytes], paid_by: bytes | None = No
             assets.code,
             payments.amount_minor,
             payments.position,
+            payments.id,
         )
         .join(payer, payer.c.number == payments.payer)
         .join(payee, payee.c.number == payments.payee)
         .join(look.tables.assets, assets.number == payments.asset)
         .where(
-            payments.id_end.in_([id_end(each) for each in ids]),
+            payments.id_end.in_({id_end(id_) for id_ in ids}),
             payments.id.in_(ids),
             payments.status == int(Status.SETTLED),
             payments.kind != SEIZE,  # its row has the holder as payer, but the sender's id
@@ -68,6 +71,12 @@ def settled(look: ReadSnapshot, ids: Sequence[bytes], paid_by: bytes | None = No
         .limit(SAME_ID_MAX)
     )
     return [Booked(*row) for row in found]
+
+
+def settled_with_uetr(look: ReadSnapshot, uetr: str, *message_types: str) -> list[Booked]:
+    """Return the settled payments of these message types with a UETR, in whichever attempt."""
+    first_ids = [payment_id(name, uetr) for name in message_types]
+    return settled(look, [id_ for first_id in first_ids for id_ in attempt_ids(first_id)])
 
 
 class IdUse(NamedTuple):
@@ -80,12 +89,14 @@ class IdUse(NamedTuple):
     asset: str | None
     amount_minor: int | None
     request: bytes | None
+    time_ms: int
 
 
 def use_of_id(look: ReadSnapshot, account: bytes, id_: bytes) -> IdUse | None:
     """Return the outcome of the transaction in which an account used a payment id, or None if the
     id is unused. If there are several, prefer the settled one, then the newest.
     """
+    blocks = look.tables.blocks.c
     payments, assets = look.tables.payments.c, look.tables.assets.c
     payer, payee = look.tables.accounts.alias("payer"), look.tables.accounts.alias("payee")
     found = look.connection.execute(
@@ -97,8 +108,10 @@ def use_of_id(look: ReadSnapshot, account: bytes, id_: bytes) -> IdUse | None:
             assets.code,
             payments.amount_minor,
             payments.request,
+            blocks.time_ms,
         )
         .select_from(look.tables.payments)
+        .join(look.tables.blocks, blocks.height == payments.position // first_position_in(1))
         .join(payer, payer.c.number == payments.payer)
         .outerjoin(payee, payee.c.number == payments.payee)
         .outerjoin(look.tables.assets, assets.number == payments.asset)

@@ -32,6 +32,7 @@ from tallystick.services.iso.bank_codes import is_same_bank
 from tallystick.services.iso.duplicate_check import (
     CONCURRENT_LOOKUPS_MAX,
     DuplicateCheck,
+    EarlierTransaction,
 )
 from tallystick.services.iso.file_claims import FileClaims
 from tallystick.services.iso.interbank.sender import DeliveryFailure, OutboundPayment
@@ -52,6 +53,7 @@ from tallystick.services.iso.queue_terms import NOT_DUE
 from tallystick.services.iso.refusal_markers import Refusals
 from tallystick.services.iso.returns import Returns
 from tallystick.services.iso.screening import MessageScreening
+from tallystick.services.iso.value_dates import ValueDates
 from tallystick.wallet.client import Wallet
 
 
@@ -119,6 +121,7 @@ class PaymentProcessor:
         self._submitter = PaymentSubmitter(
             ledger.wallet, ledger.before, ledger.refusals, self._statuses, database, give_up_ms
         )
+        self._value_dates = ValueDates(ledger.rules, ledger.refusals, zone)
         self._handing = handing
         self._own_bank = bank
         self._by = by
@@ -147,7 +150,8 @@ class PaymentProcessor:
             else:
                 signed.append((row, message))
         if known:
-            yield await self._statuses.verdicts(known, used)
+            used |= await self._value_dates.revoke_withdrawn(known, used, asked_ms)
+            yield await self._known_statuses(known, used)
         if blocked := await self._ledger.claims.claim(fresh):
             yield blocked
         fresh = [it for it in fresh if it[0].number not in blocked]
@@ -171,14 +175,17 @@ class PaymentProcessor:
         """Return a payment's status on the ledger, or None if its id is unused."""
         row, _ = payment
         used = await self._statuses.lookup([payment])
-        return (await self._statuses.verdicts([payment], used))[row.number] if used else None
+        return (await self._known_statuses([payment], used))[row.number] if used else None
 
-    async def close_ids(self, refusals: Mapping[bytes, Verdict]) -> set[bytes]:
-        """Record a rejection on the ledger for each payment id that is still unused, so that it can
-        never be paid. Return the ids that are now known to be used.
-        """
-        used = await self._ledger.refusals.refuse(refusals)
-        return {id_ for id_, earlier in used.items() if not earlier.is_unknown}
+    async def _known_statuses(
+        self, payments: Sequence[Paid], used: Mapping[bytes, EarlierTransaction]
+    ) -> Verdicts:
+        """Return the statuses of payments whose ids are used on the ledger."""
+        verdicts, now_ms = await self._statuses.verdicts(payments, used), self._wallet.now_ms()
+        return {
+            row.number: await self._value_dates.with_warning(message, verdicts[row.number], now_ms)
+            for row, message in payments
+        }
 
     async def accepts_early(self, message: Message) -> bool:
         """Return whether to accept a future-dated message, instead of rejecting its file.

@@ -3,13 +3,14 @@
 | Condition | Transaction |
 |---|---|
 | protocol level 6 and a settlement account | an `Instruction` that may be queued |
+| protocol level 7 and an account whose role cannot be read | the same, without an earliest time |
 | `may_wait` and protocol level 3 | a `Payment`, which may be held for review |
 | otherwise | a `Transfer` |
 
-All three use the payment's id, so the ledger executes at most one of them.
+All of them use the payment's id, so the ledger executes at most one of them.
 """
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime, tzinfo
 
 from tallystick.network.iso20022.messages import Message
@@ -20,7 +21,7 @@ from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.transactions import Leg, Payment, Priority, Transfer
 from tallystick.network.wire.transactions.instructions import InstructionOption
 from tallystick.services.iso.execution_dates import future_date_error
-from tallystick.services.iso.network_rules import HOLDS_LEVEL, NetworkRules
+from tallystick.services.iso.network_rules import BINDING_DAY_LEVEL, HOLDS_LEVEL, NetworkRules
 from tallystick.services.iso.payment_status import Verdict
 from tallystick.services.iso.queue_terms import NOT_DUE, WAIT_MS_MAX, QueueTerms, queue_terms
 from tallystick.wallet.client import Wallet
@@ -67,6 +68,7 @@ class PaymentSigner:
     """How long a payment may be queued. An instruction has only one deadline, so `hold_for_ms`
     applies instead if it is set.
     """
+    allow_past_dates: bool
 
     async def terms_for(self, message: Message, asset: str, now_ms: int) -> SigningTerms | Verdict:
         """Return how to sign a payment at `now_ms`, or why it cannot be signed.
@@ -74,19 +76,38 @@ class PaymentSigner:
         Raises:
             OperationalError: The protocol level or the calendar cannot be read.
         """
-        allowed = await self.rules.current()
+        allowed = await self.rules.for_signing(now_ms)
         now = datetime.fromtimestamp(now_ms / 1_000, self.zone)
         hold_ms = self.hold_for_ms if allowed.level >= HOLDS_LEVEL else None
+        wait_ms = hold_ms or self.queue_for_ms
         if allowed.may_queue:
-            # If the token may not read the calendar, the ledger still applies the cut-offs.
-            calendar = await self.rules.calendar(asset) or NO_CALENDAR
-            queue = queue_terms(message, now, calendar, hold_ms or self.queue_for_ms)
-            if isinstance(queue, Verdict):
-                return queue
-            return SigningTerms(now_ms, self.valid_for_ms, hold_ms is not None, queue)
-        if future_date_error(message, now):  # accepted while the account could still queue
+            queue = await self._queue_terms(message, asset, now, wait_ms)
+        elif future_date_error(message, now):  # accepted while the account could still queue
             return NOT_DUE
-        return SigningTerms(now_ms, hold_ms or self.valid_for_ms, hold_ms is not None)
+        elif allowed.is_role_unknown and allowed.level >= BINDING_DAY_LEVEL:
+            # Any account may send an untimed instruction. Only a settlement account's is queued.
+            queue = queue_terms(message, now, NO_CALENDAR, wait_ms)
+            queue = queue if isinstance(queue, Verdict) else replace(queue, earliest_ms=0)
+        else:
+            return SigningTerms(now_ms, hold_ms or self.valid_for_ms, hold_ms is not None)
+        if isinstance(queue, Verdict):
+            return queue
+        valid_for_ms = self.valid_for_ms
+        if queue.next_opening_ms is not None:
+            valid_for_ms = max(1, min(valid_for_ms, queue.next_opening_ms - now_ms - 1))
+        return SigningTerms(now_ms, valid_for_ms, hold_ms is not None, queue)
+
+    async def _queue_terms(
+        self, message: Message, asset: str, now: datetime, wait_ms: int
+    ) -> QueueTerms | Verdict:
+        """Return a payment's terms. A cached calendar can accept a payment, but not refuse it."""
+        for since_ms in (0, round(now.timestamp() * 1_000)):
+            # If the token may not read the calendar, the ledger still applies the cut-offs.
+            calendar = await self.rules.calendar(asset, since_ms=since_ms) or NO_CALENDAR
+            terms = queue_terms(message, now, calendar, wait_ms, self.allow_past_dates)
+            if isinstance(terms, QueueTerms) or not terms.is_final:
+                break
+        return terms
 
     def sign(
         self, id_: bytes, payee: AccountId, amount: Amount, root: bytes, terms: SigningTerms

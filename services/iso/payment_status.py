@@ -4,9 +4,12 @@ RJCT is reported only when a payment has provably failed, because the sender wil
 """
 
 from dataclasses import dataclass
+from datetime import UTC, date, datetime
 from typing import Final
 
+from tallystick.network.wire.digest import Tag
 from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.wallet.core.marker_transactions import REJECTION_PREFIX
 
 SETTLED: Final = "ACSC"
 REJECTED: Final = "RJCT"
@@ -15,9 +18,11 @@ OPEN: Final = "PDNG"
 OTHER_CONTENT: Final = "AM05"
 """Duplication: an earlier message had the same UETR but different content."""
 UNKNOWN_CURRENCY: Final = "AM03"
+NOT_FUNDED: Final = "AM04"
 TOO_LATE: Final = "AB03"
 """Settlement was aborted because it timed out."""
 AFTER_CUTOFF: Final = "TM01"
+UNSETTLED_AT_CLOSE: Final = "ED05"
 BANK_UNREACHABLE: Final = "AB08"
 """The payee's bank could not be reached."""
 
@@ -35,25 +40,60 @@ class Verdict:
     """The reference of the payment's entry in account reports."""
     is_waiting: bool = False
     """The payment is on the ledger, where it is held for review or queued."""
+    is_warning: bool = False
+    """This PDNG is sent even if the payment already has one."""
 
     @property
     def is_final(self) -> bool:
         return self.status != OPEN
 
+    @property
+    def settlement_time(self) -> datetime | None:
+        """When the payment settled, if that is known."""
+        settled_ms = self.settled_ms
+        return None if settled_ms is None else datetime.fromtimestamp(settled_ms / 1_000, UTC)
+
+    @property
+    def has_missed_date(self) -> bool:
+        """Whether the payment was rejected only because its value date had ended."""
+        return self.status == REJECTED and self.reason in (AFTER_CUTOFF, UNSETTLED_AT_CLOSE)
+
+    @property
+    def allows_later_attempt(self) -> bool:
+        """Whether the payment may have another attempt. AM05 hides the status of its id."""
+        return self.has_missed_date or self.reason == OTHER_CONTENT
+
 
 HELD: Final = Verdict(OPEN, None, "The payment is held for manual review.", is_waiting=True)
-_WAITING: Final[dict[RejectReason | None, str]] = {
-    RejectReason.INSUFFICIENT_FUNDS: "The payment is queued until the account has enough funds.",
-    RejectReason.AWAITING_EARLIEST_TIME: RejectReason.AWAITING_EARLIEST_TIME.sentence,
-    RejectReason.BEHIND_IN_QUEUE: RejectReason.BEHIND_IN_QUEUE.sentence,
+QUEUED: Final = Verdict(
+    OPEN,
+    None,
+    "The payment is queued until the account has enough funds and no payment with priority is "
+    "ahead of it.",
+    is_waiting=True,
+)
+"""A receipt says why a payment entered the queue, which need not be why it is still there."""
+_WAITING: Final[dict[RejectReason | None, str | None]] = {
+    RejectReason.INSUFFICIENT_FUNDS: QUEUED.text,
+    RejectReason.BEHIND_IN_QUEUE: QUEUED.text,
+    RejectReason.AWAITING_EARLIEST_TIME: (
+        "The payment is queued until its earliest settlement time has passed and the account has "
+        "enough funds."
+    ),
     RejectReason.AWAITING_CAPTURE: RejectReason.AWAITING_CAPTURE.sentence,
     RejectReason.AWAITING_COUNTERPARTY: RejectReason.AWAITING_COUNTERPARTY.sentence,
 }
 """The explanation of each pending state other than a review."""
 RECALLED: Final = Verdict(REJECTED, "DS02", "The payment was recalled before it was made.")
+DATE_WITHDRAWN: Final = Verdict(
+    REJECTED,
+    AFTER_CUTOFF,
+    "The value date is no longer a business day. Send the payment again with a later value date.",
+)
 
-_REFUSAL: Final = b"refused:"
-"""Prefix of the note of a marker that records a rejection. The reason code follows."""
+_MISSED_DATE_ID: Final = Tag(b"tallystick/iso/missed-date")
+_MISSED_DATE: Final = b"missed-date:"
+"""Prefix of the note of a marker that records a missed value date. The date follows."""
 
 _CODES: Final = {
     RejectReason.KEYS_REPLACED: "DS0H",
@@ -62,28 +102,33 @@ _CODES: Final = {
     RejectReason.ID_TAKEN: OTHER_CONTENT,
     RejectReason.UNKNOWN_CREDITOR: "AC03",
     RejectReason.UNKNOWN_ASSET: "AM03",
-    RejectReason.INSUFFICIENT_FUNDS: "AM04",
-    RejectReason.NOT_PERMITTED: "AG01",
+    RejectReason.INSUFFICIENT_FUNDS: NOT_FUNDED,
     RejectReason.SAME_ACCOUNT: "AC03",
     RejectReason.SETTLE_BY_PASSED: TOO_LATE,
     RejectReason.PAST_DEADLINE: TOO_LATE,
     RejectReason.CAP_PER_PAYMENT: "AM02",
     RejectReason.ROLLING_TOTAL: "AM14",
     RejectReason.MISSING_RULE: "AM02",
-    RejectReason.DENIED: "FR01",
     RejectReason.CANCELLED: "DS02",
     RejectReason.NOBODY_DECIDED: TOO_LATE,
     # "Reason not specified". A regulatory or blocked-account code would tip off the customer.
     RejectReason.DECLINED: "MS03",
     RejectReason.LIMIT_EXCEEDED: "AM14",
     RejectReason.REVOKED: "DS02",
-    RejectReason.NOT_FUNDED: "AM04",
+    RejectReason.NOT_FUNDED: NOT_FUNDED,
+    RejectReason.BLOCKED_BY_QUEUE: NOT_FUNDED,  # as for a plain payment
     RejectReason.QUEUE_FULL: "QUEUE_FULL",  # proprietary: the ISO code list has none for this
     RejectReason.AFTER_CUSTOMER_CUTOFF: AFTER_CUTOFF,
     RejectReason.AFTER_INTERBANK_CUTOFF: AFTER_CUTOFF,
     RejectReason.BUSINESS_DAY_CLOSED: AFTER_CUTOFF,
-    RejectReason.UNSETTLED_AT_CLOSE: "ED05",
+    RejectReason.UNSETTLED_AT_CLOSE: UNSETTLED_AT_CLOSE,
     RejectReason.NOT_A_SETTLEMENT_ACCOUNT: "AG01",
+}
+_REPORTED_AS: Final = {
+    # The customer must not be able to tell a reviewer's decision from another control.
+    RejectReason.DENIED: RejectReason.DECLINED,
+    # From level 7, a plain interbank payment gets this reason outside the business day.
+    RejectReason.NOT_PERMITTED: RejectReason.BUSINESS_DAY_CLOSED,
 }
 
 
@@ -100,6 +145,7 @@ def expired(reason: RejectReason) -> Verdict:
 
 def rejected(reason: RejectReason) -> Verdict:
     """Return the RJCT status for a payment that the ledger has rejected for `reason`."""
+    reason = _REPORTED_AS.get(reason, reason)
     return Verdict(REJECTED, _CODES.get(reason, "NARR"), reason.sentence)
 
 
@@ -115,16 +161,35 @@ def refusal_note(verdict: Verdict) -> bytes:
     """Encode a rejection as the 32-byte note of a ledger transaction. The note contains the reason
     code but not the explanation.
     """
-    return (_REFUSAL + (verdict.reason or "NARR").encode()).ljust(32, b"\0")
+    return (REJECTION_PREFIX + (verdict.reason or "NARR").encode()).ljust(32, b"\0")
 
 
 def refusal_in(note: bytes) -> Verdict | None:
     """Decode the rejection that is recorded in a ledger transaction's note, or return None if the
     note is not a rejection.
     """
-    if not note.startswith(_REFUSAL):
+    if not note.startswith(REJECTION_PREFIX):
         return None
-    code = note.removeprefix(_REFUSAL).rstrip(b"\0").decode(errors="replace")[:4]
+    code = note.removeprefix(REJECTION_PREFIX).rstrip(b"\0").decode(errors="replace")[:4]
     if code == RECALLED.reason:
         return RECALLED
+    if code == AFTER_CUTOFF:
+        return refused(code, "The payment was rejected earlier, because its value date had closed.")
     return refused(code, "The payment was rejected earlier, and its UETR cannot be used again.")
+
+
+def missed_date_id(payment_id: bytes) -> bytes:
+    """Return the id of the marker that records which value date an attempt has missed."""
+    return _MISSED_DATE_ID.hash(payment_id)
+
+
+def missed_date_note(value_date: date) -> bytes:
+    """Encode a missed value date as the 32-byte note of a marker."""
+    return (_MISSED_DATE + value_date.isoformat().encode()).ljust(32, b"\0")
+
+
+def missed_date_in(note: bytes) -> date | None:
+    """Decode the value date in a marker's note, or return None if the note has none."""
+    if not note.startswith(_MISSED_DATE):
+        return None
+    return date.fromisoformat(note.removeprefix(_MISSED_DATE).rstrip(b"\0").decode())

@@ -13,8 +13,14 @@ from tallystick.network.iso20022.values import BankTransfer, CustomerTransfer, I
 from tallystick.network.proofs.business_calendar import CalendarRecord
 from tallystick.network.wire.transactions import Priority
 from tallystick.network.wire.transactions.queues import BusinessDay, date_number, date_of
-from tallystick.services.iso.execution_dates import CLOCK_SKEW_MAX, dates_in, instant_ms
-from tallystick.services.iso.payment_status import OPEN, TOO_LATE, Verdict, refused
+from tallystick.services.iso.execution_dates import (
+    CLOCK_SKEW_MAX,
+    dates_in,
+    instant_ms,
+    till_time,
+    value_date,
+)
+from tallystick.services.iso.payment_status import AFTER_CUTOFF, OPEN, TOO_LATE, Verdict, refused
 
 WAIT_MS_MAX: Final = 7 * 24 * 3_600_000
 """The longest time for which a payment is held or queued. Other banks' gateways accept a deadline
@@ -24,6 +30,12 @@ OPENING_MS_MAX: Final = WAIT_MS_MAX - 24 * 3_600_000
 """How long before its business day opens a payment can be queued."""
 
 NOT_DUE: Final = Verdict(OPEN, None, "The payment is not due yet. It will be submitted when it is.")
+DATE_CLOSED: Final = refused(
+    AFTER_CUTOFF,
+    "The value date has closed or is not a business day. Send the payment again with a later one.",
+)
+NO_DATE: Final = date(1999, 1, 1)
+"""The execution date with which customers' SEPA software asks for the earliest possible day."""
 
 _INTERBANK: Final = (CustomerTransfer, BankTransfer, Return)
 _PRIORITIES: Final[dict[str | None, Priority]] = {"URGT": Priority.URGENT, "HIGH": Priority.HIGH}
@@ -38,40 +50,49 @@ class QueueTerms:
     """0 if the payment is due, even on a validator whose clock is behind."""
     priority: Priority
     is_for_customer: bool
+    next_opening_ms: int | None = None
+    """The payment must be ordered before this time, or it would settle on a later business day."""
 
 
 def queue_terms(
-    message: Message, now: datetime, calendar: CalendarRecord, wait_ms: int
+    message: Message,
+    now: datetime,
+    calendar: CalendarRecord,
+    wait_ms: int,
+    allow_past_dates: bool = False,
 ) -> QueueTerms | Verdict:
-    """Return a payment's terms, `NOT_DUE` if it is for a later day, or why its times are invalid.
+    """Return a payment's terms, `NOT_DUE` if it is for a later day, or why it cannot be paid.
 
-    A payment can be queued if it is dated today or earlier, or for the business day that is open or
-    opens next. In the latter case it waits for the opening.
+    While a calendar is in force, the value date must be the business day that is open or the one
+    that opens next, for which the payment waits. Otherwise it must be today or earlier.
 
     Args:
         now: The signing time, in the network's time zone.
         wait_ms: How long the payment waits from its earliest time if it has no `RjctTm`.
+        allow_past_dates: Pay on the current business day if the value date has closed.
     """
-    now_ms = round(now.timestamp() * 1_000)
-    content, ((_, start),) = message.content, dates_in(message)
-    day, clock = date.fromisoformat(start[:10]), start.partition("T")[2]
-    earliest_ms = instant_ms(day, clock, now.tzinfo) if clock else 0
-    if isinstance(content, Initiation) and now_ms < earliest_ms < now_ms + WAIT_MS_MAX:
-        day = datetime.fromtimestamp(earliest_ms / 1_000, now.tzinfo).date()
-    dated = calendar.day_at(now_ms)
-    if dated and (dated.date != date_number(day) or dated.open_ms > now_ms + OPENING_MS_MAX):
-        dated = None
+    now_ms, content, zone = round(now.timestamp() * 1_000), message.content, now.tzinfo
+    day, clock = value_date(message), _start_clock(message)
+    earliest_ms = instant_ms(day, clock, zone) if clock else 0
+    is_instant = _names_an_instant(message)
+    if is_instant and now_ms < earliest_ms < now_ms + WAIT_MS_MAX:
+        day = datetime.fromtimestamp(earliest_ms / 1_000, zone).date()
+    is_firm = not allow_past_dates and (day != NO_DATE or not isinstance(content, Initiation))
+    current, dated = calendar.day_at(now_ms), _payable_day(calendar, day, now_ms)
     if dated is not None:
-        if clock and not isinstance(content, Initiation):
-            earliest_ms = _within_day_ms(dated, clock, now.tzinfo, dated.open_ms - 1) or earliest_ms
+        if clock and not is_instant:
+            earliest_ms = _within_day_ms(dated, clock, zone, dated.open_ms - 1) or earliest_ms
+            if is_firm and earliest_ms >= dated.close_ms:
+                return refused(AFTER_CUTOFF, "FrTm is after the close of the value date.")
         earliest_ms = max(earliest_ms, dated.open_ms)
-    elif day > now.date() and (not clock or earliest_ms > now_ms):
+    elif current is not None and is_firm and date_number(day) < current.date:
+        if not is_instant or earliest_ms < (calendar.last_close_ms(now_ms) or current.open_ms):
+            return DATE_CLOSED
+    elif (current is not None and not is_instant and date_number(day) > current.date) or (
+        day > now.date() and (not clock or earliest_ms > now_ms)
+    ):
         return NOT_DUE
-    settle_by_ms = max(now_ms, earliest_ms) + wait_ms
-    if isinstance(content, CustomerTransfer | BankTransfer) and content.reject_time:
-        clock, after_ms = content.reject_time, max(now_ms, earliest_ms)
-        within_ms = _within_day_ms(dated, clock, now.tzinfo, after_ms) if dated else None
-        settle_by_ms = within_ms or instant_ms(day, clock, now.tzinfo)
+    settle_by_ms = _deadline_ms(message, calendar, zone, max(now_ms, earliest_ms), wait_ms, dated)
     if settle_by_ms <= now_ms:
         return refused(TOO_LATE, "RjctTm had passed before the payment reached the ledger.")
     if settle_by_ms <= earliest_ms:
@@ -79,12 +100,79 @@ def queue_terms(
     if earliest_ms >= now_ms + WAIT_MS_MAX:
         return NOT_DUE
     priority = content.priority if isinstance(content, _INTERBANK) else None
+    following = calendar.day_at(dated.close_ms) if dated and is_firm and not is_instant else None
     return QueueTerms(
         min(settle_by_ms, now_ms + WAIT_MS_MAX),
         earliest_ms if earliest_ms > now_ms - CLOCK_SKEW_MAX.seconds * 1_000 else 0,
         _PRIORITIES.get(priority, Priority.NORMAL),
         isinstance(content, CustomerTransfer | Initiation),
+        None if following is None else following.open_ms,
     )
+
+
+def till_time_ms(
+    message: Message, clock: str, calendar: CalendarRecord, zone: tzinfo | None
+) -> int:
+    """Return the instant of a payment's `TillTm`, given as `clock`."""
+    day = value_date(message)
+    dated = _listed_day(calendar, day)
+    within_ms = _within_day_ms(dated, clock, zone, dated.open_ms) if dated else None
+    return within_ms or instant_ms(day, clock, zone)
+
+
+def is_date_withdrawn(
+    message: Message, earliest_ms: int, calendar: CalendarRecord, now_ms: int
+) -> bool:
+    """Return whether a payment was queued for a date that the calendar has since removed."""
+    day, replacement = value_date(message), calendar.day_at(earliest_ms)
+    if replacement is None or replacement.date < date_number(day) or _listed_day(calendar, day):
+        return False
+    first = calendar.days[0]
+    if first.date > date_number(day) and first.close_ms <= now_ms:
+        return False  # the calendar drops old business days too
+    return not _names_an_instant(message) or earliest_ms < replacement.open_ms
+
+
+def _start_clock(message: Message) -> str:
+    """Return the time of day from which a payment may settle, or "" if it states none."""
+    ((_, start),) = dates_in(message)
+    return start.partition("T")[2]
+
+
+def _names_an_instant(message: Message) -> bool:
+    """Return whether a message is an order for a point in time, rather than for a value date."""
+    return isinstance(message.content, Initiation) and bool(_start_clock(message))
+
+
+def _listed_day(calendar: CalendarRecord, day: date) -> BusinessDay | None:
+    return next((listed for listed in calendar.days if listed.date == date_number(day)), None)
+
+
+def _payable_day(calendar: CalendarRecord, day: date, now_ms: int) -> BusinessDay | None:
+    """Return the business day with this date if it is open, or opens next and soon enough."""
+    dated = calendar.day_at(now_ms)
+    if dated is not None and dated.date != date_number(day) and dated.open_ms <= now_ms:
+        dated = calendar.day_at(dated.close_ms)
+    if dated is None or dated.date != date_number(day) or dated.open_ms > now_ms + OPENING_MS_MAX:
+        return None
+    return dated
+
+
+def _deadline_ms(
+    message: Message,
+    calendar: CalendarRecord,
+    zone: tzinfo | None,
+    start_ms: int,
+    wait_ms: int,
+    dated: BusinessDay | None,
+) -> int:
+    """Return when a payment that waits from `start_ms` expires. Only `RjctTm` can shorten that."""
+    content = message.content
+    if isinstance(content, CustomerTransfer | BankTransfer) and content.reject_time:
+        within_ms = _within_day_ms(dated, content.reject_time, zone, start_ms) if dated else None
+        return within_ms or instant_ms(value_date(message), content.reject_time, zone)
+    clock = till_time(message)
+    return max(start_ms + wait_ms, till_time_ms(message, clock, calendar, zone) if clock else 0)
 
 
 def _within_day_ms(day: BusinessDay, clock: str, zone: tzinfo | None, after_ms: int) -> int | None:

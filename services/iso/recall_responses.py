@@ -23,8 +23,7 @@ from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.iso.interbank import store as passed
 from tallystick.services.iso.interbank.sender import OutboundNotice
 from tallystick.services.iso.interbank.tables import PASSED
-from tallystick.services.iso.message_ids import payment_id
-from tallystick.services.iso.payment_lookup import settled
+from tallystick.services.iso.payment_lookup import settled_with_uetr
 from tallystick.services.personal_data.vault import Vault
 
 DECLINED: Final = "RJCR"
@@ -63,10 +62,9 @@ def _first_received(look: ReadSnapshot, own_bank: int, uetr: str) -> tuple[int, 
     copies.
     """
     received = [
-        (each.position, each.payer_bank, id_)
-        for id_ in (payment_id(name, uetr) for name in ("pacs.008", "pacs.009"))
-        for each in settled(look, [id_])
-        if each.payee_bank == own_bank and each.payer_bank not in (None, own_bank)
+        (payment.position, payment.payer_bank, payment.id)
+        for payment in settled_with_uetr(look, uetr, "pacs.008", "pacs.009")
+        if payment.payee_bank == own_bank and payment.payer_bank not in (None, own_bank)
     ]
     if not received:
         return None

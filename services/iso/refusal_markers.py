@@ -10,15 +10,26 @@ comes first.
 import asyncio
 from collections.abc import Mapping
 from contextlib import suppress
+from dataclasses import replace
+from datetime import date
 from typing import Final
 
 from tallystick.network.wire.ids import PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.iso.duplicate_check import DuplicateCheck, EarlierTransaction, unknown
-from tallystick.services.iso.payment_status import RECALLED, Verdict, refusal_note, rejected
+from tallystick.services.iso.payment_status import (
+    DATE_WITHDRAWN,
+    RECALLED,
+    Verdict,
+    missed_date_id,
+    missed_date_in,
+    missed_date_note,
+    refusal_note,
+    rejected,
+)
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.marker_transactions import marker
-from tallystick.wallet.core.outcomes import Interim, Rejected
+from tallystick.wallet.core.outcomes import Interim, Outcome, Rejected
 from tallystick.wallet.core.signed_transaction import Signed
 from tallystick.wallet.errors import WalletError
 
@@ -56,6 +67,18 @@ class Refusals:
         used = await self._before.among(list(notes))
         unused = {id_: note for id_, note in notes.items() if id_ not in used}
         return used | await self._mark(unused, asked_ms, {})
+
+    async def record_missed_dates(self, dates: Mapping[bytes, date]) -> dict[bytes, date]:
+        """Record the value date that each payment has missed, unless one is recorded already.
+
+        Returns:
+            The date that the ledger has for each payment id. Unconfirmed ones are omitted.
+        """
+        notes = {missed_date_id(id_): missed_date_note(day) for id_, day in dates.items()}
+        markers = await self.mark_unused(notes)
+        return {
+            id_: day for id_ in dates if (day := missed_date_in(markers[missed_date_id(id_)].note))
+        }
 
     async def _mark(
         self, notes: Mapping[bytes, bytes], asked_ms: int, verdicts: Mapping[bytes, Verdict]
@@ -97,13 +120,26 @@ class Refusals:
         """
         wallet = self._wallet
         earlier = (await self.refuse({id_: RECALLED}))[id_]
-        if not earlier.verdict.is_waiting:
+        if earlier.verdict.is_waiting:
+            with suppress(WalletError):  # the lookup below reports whether it is still pending
+                held: Outcome | None = earlier.interim
+                if held is None:
+                    held = await wallet.resolve(wallet.account, PaymentId(id_))
+                if isinstance(held, Interim):
+                    await wallet.cancel(held, timeout_s=RECORD_S)
+            earlier = (await self._before.among([id_])).get(id_, earlier)
+        if not earlier.has_left_queue or earlier.verdict.has_missed_date:
             return earlier
-        with suppress(WalletError):  # the lookup below reports whether it is still pending
-            held = earlier.interim or await wallet.resolve(wallet.account, PaymentId(id_))
-            if isinstance(held, Interim):
-                await wallet.cancel(held, timeout_s=RECORD_S)
-        return (await self._before.among([id_])).get(id_, earlier)
+        # If a missed date were recorded later, the cancelled payment would get another attempt.
+        marker_id = missed_date_id(id_)
+        date_marker = (await self.mark_unused({marker_id: refusal_note(RECALLED)}))[marker_id]
+        if date_marker.is_unknown:
+            return date_marker
+        return (
+            replace(earlier, verdict=DATE_WITHDRAWN)
+            if missed_date_in(date_marker.note)
+            else earlier
+        )
 
     def _markers(self, notes: Mapping[bytes, bytes], asked_ms: int) -> list[Signed]:
         wallet = self._wallet

@@ -17,8 +17,8 @@ from tallystick.network.iso20022.camt_writer import Entry
 from tallystick.network.iso20022.entry_details import Details, details_of
 from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.values import Account, Agent, PaymentIds, Remittance
-from tallystick.network.proofs.payment_details import uetr_of
 from tallystick.network.proofs.receipts import Cause
+from tallystick.network.proofs.uetr_ids import parse_uetr_id
 from tallystick.services.books.projection.decoded_transactions import INSTRUCTION, REDEEM, SEIZE
 from tallystick.services.books.queries.business_dates import assets_with_calendar, business_date
 from tallystick.services.books.queries.name_lookup import bank_name
@@ -224,7 +224,8 @@ def _from_ledger(line: Line, minor: int, sides: Mapping[bytes, Side]) -> Details
     is_id = len(reference) <= 35
     # This links the legs of a split, and an authorization with its capture.
     shared = line.id[16:].hex() if _kind(line) == INSTRUCTION else None
-    uetr = None if is_seizure else uetr_of(line.id)
+    parsed_id = None if is_seizure else parse_uetr_id(line.id)
+    uetr = None if parsed_id is None else parsed_id.uetr
     return Details(
         PaymentIds(None, reference if is_id else None, shared, uetr),
         debtor_account=None if debtor is None else debtor.account,

@@ -111,13 +111,21 @@ class GatewayResponses:
         said = [(row, message, Verdict(OPEN, None, why)) for row, message, why in messages]
         await self.open(await asyncio.to_thread(self._written, said))
 
-    async def open(self, replies: Sequence[Reply]) -> None:
-        """Store and publish interim responses, except for messages that already have a response."""
+    async def send_warnings(self, warnings: Sequence[StatusUpdate]) -> None:
+        """Send each of these PDNG statuses once, in place of the payment's earlier PDNG."""
+        if warnings:
+            await self.open(await asyncio.to_thread(self._written, warnings), supersede=True)
+
+    async def open(self, replies: Sequence[Reply], supersede: bool = False) -> None:
+        """Store and publish interim responses, except for messages that already have a response.
+
+        With `supersede`, they replace other interim responses.
+        """
         if not replies:
             return
         new = await asyncio.to_thread(self._sealed, replies)
         with self._noting_errors():
-            kept = await self._database.keep(store.add_interim_responses, new)
+            kept = await self._database.keep(store.add_interim_responses, new, supersede)
             self._count(kept)
             await self._show_open([(each.id, each.message) for each in kept])
         await self._tell()
@@ -227,18 +235,18 @@ class GatewayResponses:
         for row, message, verdict in verdicts:
             # Each status has its own file name, so a late status never replaces the staged file of
             # the recorded one.
-            number = response_message_id(row.key, f"{verdict.status}{verdict.reason or ''}")
+            detail = "warning" if verdict.is_warning else verdict.reason or ""
+            number = response_message_id(row.key, verdict.status + detail)
             content = self._status(message, verdict, now, number)
             replies.append(Reply(row, verdict.status, number, content))
         return replies
 
     def _status(self, message: Message, verdict: Verdict, now: datetime, number: str) -> bytes:
         """Return the pacs.002 or pain.002 that reports a payment's status."""
-        by, entry, settled_ms = self._by, verdict.entry, verdict.settled_ms
+        by, entry, settled = self._by, verdict.entry, verdict.settlement_time
         status = answers.Status(verdict.status, verdict.reason, verdict.text)
         if self._gets_pain_002(message):
             return answers.order_status(by, message, message.order, status, now, number, entry)
-        settled = None if settled_ms is None else datetime.fromtimestamp(settled_ms / 1000, UTC)
         return answers.payment_status(
             by, message, message.order or None, *status, now, number, settled=settled, entry=entry
         )

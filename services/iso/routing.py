@@ -24,8 +24,7 @@ from tallystick.services.books.queries.name_lookup import bank_name, parties_by_
 from tallystick.services.books.read_snapshot import Books, ReadSnapshot
 from tallystick.services.iso.bank_codes import BankCodes, is_same_bank
 from tallystick.services.iso.data_subjects import code_of
-from tallystick.services.iso.message_ids import payment_id
-from tallystick.services.iso.payment_lookup import settled
+from tallystick.services.iso.payment_lookup import settled_with_uetr
 from tallystick.services.iso.payment_routes import Route
 from tallystick.services.iso.payment_status import OPEN, Verdict, refused
 from tallystick.services.personal_data.identifiers import iban_mark, number_mark
@@ -120,7 +119,7 @@ class DirectoryRouter:
         """
         uetr = returned.original.ids.uetr or ""
         # A return that was received is not returned again.
-        came = settled(look, [payment_id(name, uetr) for name in ("pacs.008", "pacs.009")])
+        came = settled_with_uetr(look, uetr, "pacs.008", "pacs.009")
         ours = [each for each in came if each.payee_bank == self._bank != each.payer_bank]
         ours.sort(key=lambda each: (each.payer_bank != instructed, each.position))
         bank = ours[0].payer_bank if ours else None

@@ -55,6 +55,7 @@ from tallystick.services.iso.interbank.atomic_folder import AtomicFolder
 from tallystick.services.iso.interbank.composition import GatewayFiles, open_interbank
 from tallystick.services.iso.interbank.handovers import Handovers
 from tallystick.services.iso.interbank.inbound_delivery import InboundDelivery
+from tallystick.services.iso.interbank.lost_messages import LostMessages
 from tallystick.services.iso.message_index import MessageIndexer
 from tallystick.services.iso.message_lookup import StoredMessages
 from tallystick.services.iso.metrics import GatewayMetrics
@@ -62,6 +63,8 @@ from tallystick.services.iso.monitor import Monitor
 from tallystick.services.iso.network_rules import NetworkRules
 from tallystick.services.iso.notifications import Notifier
 from tallystick.services.iso.outbox import FolderOutbox
+from tallystick.services.iso.payment_attempts import PaymentAttempts
+from tallystick.services.iso.payment_finder import PaymentFinder
 from tallystick.services.iso.payment_processor import Ledger, PaymentProcessor
 from tallystick.services.iso.payment_signer import PaymentSigner, longest_hold_ms
 from tallystick.services.iso.pending_watch import PendingWatch
@@ -106,6 +109,7 @@ class RunningGateway:
     monitor: Monitor
     rules: NetworkRules
     pending: PendingWatch
+    lost_messages: LostMessages | None
     indexer: MessageIndexer
 
 
@@ -149,6 +153,7 @@ async def _serve(config: IsoConfig, source: Path, ready: Callable[[str], None]) 
             hub.monitor,
             hub.rules,
             hub.pending,
+            hub.lost_messages,
             hub.indexer,
         )
         tasks = [asyncio.create_task(each.run()) for each in parts if each is not None]
@@ -196,11 +201,11 @@ async def open_gateway(config: IsoConfig, source: Path) -> AsyncIterator[Running
         reporter = Reporter(books, bank, by, zone, known)
         handing = None if between is None else between.passing
         asking = _handlers(config, wallet, vault, reporter, answers, handing, screening)
-        parts = WorkerParts(database, vault, asking.paying, answers, asking, unix_ms)
+        ledger, paying = asking.ledger, asking.finder.paying
+        attempts = PaymentAttempts(ledger.before, ledger.refusals, database, vault)
+        parts = WorkerParts(database, vault, paying, attempts, answers, asking, unix_ms)
         working = GatewayWorker(parts, config.open_after_s * 1_000)
-        ledger = asking.ledger
-        checks = ledger.claims.reused, asking.paying.accepts_early
-        intake = Intake(database, vault, unix_ms, zone, *checks)
+        intake = Intake(database, vault, unix_ms, zone, ledger.claims.reused, paying.accepts_early)
         await intake.begin()
         await answers.begin()
         inbox = Inbox(config.folder / "in", intake, answers, working.call)
@@ -218,6 +223,7 @@ async def open_gateway(config: IsoConfig, source: Path) -> AsyncIterator[Running
             Monitor(database, wallet, working, holder, unix_ms),
             ledger.rules,
             PendingWatch(books, wallet.account, working.call, unix_ms),
+            None if between is None else between.lost_messages,
             MessageIndexer(database, vault),
         )
 
@@ -238,7 +244,8 @@ def _handlers(
     paying = PaymentProcessor(
         ledger, books.database, routing, handing, bank, by, zone, give_up_ms, screening
     )
-    return InquiryHandler(vault, answers, reporter, ledger, paying, handing, by, wallet.account)
+    finder = PaymentFinder(books.database, vault, answers, ledger.before, paying)
+    return InquiryHandler(vault, finder, reporter, ledger, handing, by, wallet.account)
 
 
 def _open_store(
@@ -295,7 +302,13 @@ def _ledger(config: IsoConfig, wallet: Wallet, reporter: Reporter, vault: Vault)
         refusals,
         Returns(wallet, before),
         PaymentSigner(
-            wallet, rules, reporter.zone, valid_for_ms, hold_for_ms, config.queue_for_s * 1_000
+            wallet,
+            rules,
+            reporter.zone,
+            valid_for_ms,
+            hold_for_ms,
+            config.queue_for_s * 1_000,
+            config.allow_past_dates,
         ),
         FileClaims(before, refusals, books.database, vault),
         rules,

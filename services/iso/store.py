@@ -25,7 +25,7 @@ from sqlalchemy import Row as SqlRow
 
 from tallystick.services.iso.stored_messages import New, people_of
 from tallystick.services.iso.tables import ANSWERS, MESSAGES, State
-from tallystick.services.personal_data.tables import link, unlink
+from tallystick.services.personal_data.tables import link, relink, unlink
 from tallystick.services.personal_data.vault import PersonId
 
 T = TypeVar("T")
@@ -166,6 +166,22 @@ def unsign(connection: Connection, number: int, signed: bytes, now_ms: int) -> N
     connection.execute(again.values(signed=None, state=State.RELEASED, due_ms=now_ms))
 
 
+def change_key(connection: Connection, row: Row, key: bytes) -> Row | None:
+    """Move an unanswered message to another key, unless that key is taken. Return the message that
+    then has the key.
+
+    Its signed transaction is discarded, so the ledger must have rejected the old id.
+    """
+    if not found(connection, [key]):
+        is_open = MESSAGES.c.key == row.key, MESSAGES.c.state != State.ENDED
+        move = update(MESSAGES).where(MESSAGES.c.number == row.number, *is_open)
+        if connection.execute(move.values(key=key, signed=None, state=State.RELEASED)).rowcount:
+            people = select(MESSAGES.c.people).where(MESSAGES.c.key == key)
+            unlink(connection, KIND, [row.key])
+            relink(connection, KIND, key, people_of(connection.scalars(people).one()))
+    return found(connection, [key]).get(key)
+
+
 def postpone(connection: Connection, numbers: Sequence[int], due_ms: int) -> None:
     """Schedule these messages for processing at `due_ms`, unless they are complete."""
     for some in _chunks(numbers):
@@ -196,12 +212,24 @@ def finish(connection: Connection, numbers: Sequence[int]) -> None:
         connection.execute(ended, [{"of": number} for number in numbers])
 
 
-def add_interim_responses(connection: Connection, answers: Sequence[Answer]) -> list[Answer]:
-    """Store interim responses for messages that have no response yet, and return those stored."""
+def add_interim_responses(
+    connection: Connection, answers: Sequence[Answer], supersede: bool = False
+) -> list[Answer]:
+    """Store interim responses for messages that have no response yet, and return those stored.
+
+    With `supersede`, a response that is not stored yet replaces its message's earlier one.
+    """
     numbers = list({each.message for each in answers})
-    open_ = _in_state(connection, numbers, State.RELEASED, State.SIGNED)
-    wanted = open_ - answers_to(connection, numbers).keys()
-    new = [each for each in answers if each.message in wanted]
+    wanted = _in_state(connection, numbers, State.RELEASED, State.SIGNED)
+    if not supersede:
+        wanted -= answers_to(connection, numbers).keys()
+    # An id can also belong to a message that has since moved to another key (`change_key`).
+    stored_ids: set[str] = set()
+    for ids in _chunks(answer.id for answer in answers):
+        stored_ids.update(connection.scalars(select(ANSWERS.c.id).where(ANSWERS.c.id.in_(ids))))
+    new = [answer for answer in answers if answer.message in wanted and answer.id not in stored_ids]
+    for superseded in _chunks(answer.message for answer in new if supersede):
+        connection.execute(delete(ANSWERS).where(ANSWERS.c.message.in_(superseded)))
     if new:
         connection.execute(insert(ANSWERS), [_answer_row(each) for each in new])
     return new
@@ -262,6 +290,12 @@ def open_among(connection: Connection, numbers: Sequence[int]) -> list[Row]:
         )
         rows += [_row(row) for row in connection.execute(wanted)]
     return rows
+
+
+def open_keys(connection: Connection, names: Iterable[str]) -> list[bytes]:
+    """Return the keys of the messages of these types that have no final response yet."""
+    is_open = MESSAGES.c.due_ms.is_not(None), MESSAGES.c.name.in_(list(names))
+    return list(connection.scalars(select(MESSAGES.c.key).where(*is_open)))
 
 
 def unanswered(connection: Connection, came_before_ms: int, after: int) -> list[Row]:

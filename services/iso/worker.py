@@ -17,13 +17,13 @@ from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.services.books.database import Database
 from tallystick.services.iso import store
 from tallystick.services.iso.inquiries import InquiryResults
-from tallystick.services.iso.message_ids import is_payment_message, key_of, keys_of
+from tallystick.services.iso.message_ids import is_payment_message, keys_of
+from tallystick.services.iso.payment_attempts import PaymentAttempts, needs_assignment
 from tallystick.services.iso.payment_processor import PaymentProcessor
-from tallystick.services.iso.payment_routes import Paid
-from tallystick.services.iso.payment_status import OPEN, OTHER_CONTENT, Verdict, refused
+from tallystick.services.iso.payment_routes import Paid, Verdicts
+from tallystick.services.iso.payment_status import OPEN, Verdict
 from tallystick.services.iso.responses import GatewayResponses
 from tallystick.services.iso.stored_messages import unsealed
-from tallystick.services.iso.tables import State
 from tallystick.services.personal_data.vault import Vault
 
 BATCH: Final = 500
@@ -63,6 +63,7 @@ class WorkerParts:
     database: Database
     vault: Vault
     paying: PaymentProcessor
+    attempts: PaymentAttempts
     answers: GatewayResponses
     asked: InquiryResponder
     now_ms: Callable[[], int]
@@ -195,27 +196,20 @@ class GatewayWorker:
         if paid:
             await self._pay(paid)
         if conflicting:
-            await self._refuse_conflicting(conflicting)
+            await self._assign_attempts(conflicting, {})
 
-    async def _refuse_conflicting(self, conflicting: Sequence[Paid]) -> None:
-        """Reject messages that reuse the UETR of a different payment. The rejection is sent only
-        once the ledger can no longer execute a payment with that UETR.
-
-        That is the case when the first message with the UETR has used the id. Until then, a
-        restored database could mistake the rejected message for the first one.
-        """
+    async def _assign_attempts(self, payments: Sequence[Paid], rejections: Verdicts) -> None:
+        """Pay the messages that are later attempts of a payment, and reject the others."""
         parts = self._parts
-        ids = {row.number: key_of(message) for row, message in conflicting}
-        first = await parts.database.read(store.found, set(ids.values()))
-        pending = {key for key, row in first.items() if row.state is not State.ENDED}
-        closed = await parts.paying.close_ids(
-            dict.fromkeys(set(ids.values()) - pending, _REUSED_UETR)
-        )
+        result = await parts.attempts.assign(payments, rejections)
+        rejected = [(row, message) for row, message in payments if row.number in result.rejections]
         await parts.answers.say(
-            [(*it, _REUSED_UETR) for it in conflicting if ids[it[0].number] in closed]
+            [(row, message, result.rejections[row.number]) for row, message in rejected]
         )
-        left = [row.number for row, _ in conflicting if ids[row.number] not in closed]
-        await parts.database.write(store.postpone, left, parts.now_ms() + RECHECK_MS)
+        numbers = [row.number for row, _ in payments]
+        await parts.database.write(store.postpone, numbers, parts.now_ms() + RECHECK_MS)
+        if result.moved:
+            await self._pay({row.number: (row, message) for row, message in result.moved})
 
     async def _ask(self, asked: Sequence[Paid]) -> None:
         """Answer non-payment messages, and reschedule those that have no final response yet."""
@@ -231,21 +225,32 @@ class GatewayWorker:
 
     async def _pay(self, paid: Mapping[int, Paid]) -> None:
         parts, left = self._parts, dict(paid)
-        latest: dict[int, Verdict] = {}
+        latest: Verdicts = {}
+        unassigned: list[Paid] = []
         async with aclosing(parts.paying.pay(list(paid.values()))) as reports:
             async for verdicts in reports:
                 latest |= verdicts
-                ends = {number: each for number, each in verdicts.items() if each.is_final}
-                await parts.answers.say([(*left.pop(number), it) for number, it in ends.items()])
+                ends = []
+                for number, verdict in verdicts.items():
+                    if needs_assignment(paid[number][1], verdict):
+                        unassigned.append(left.pop(number))
+                    elif verdict.is_final:
+                        ends.append((*left.pop(number), verdict))
+                await parts.answers.say(ends)
+        if unassigned:
+            await self._assign_attempts(unassigned, latest)
         now_ms = parts.now_ms()
-        pending, by_delay = [], defaultdict[int, list[int]](list)
+        pending, warnings, by_delay = [], [], defaultdict[int, list[int]](list)
         for number, (row, message) in left.items():
             verdict, age_ms = latest.get(number, Verdict(OPEN)), now_ms - row.came_ms
-            if verdict.is_waiting or age_ms > self._open_after_ms:
+            if verdict.is_warning:
+                warnings.append((row, message, verdict))
+            elif verdict.is_waiting or age_ms > self._open_after_ms:
                 pending.append((row, message, verdict.text or OUTCOME_UNKNOWN_TEXT))
             steps = max(1, age_ms // (10 * RECHECK_MS)) if verdict.is_waiting else 1
             by_delay[min(HELD_MS_MAX, steps * RECHECK_MS)].append(number)
         await parts.answers.say_open(pending)
+        await parts.answers.send_warnings(warnings)
         for delay_ms, numbers in by_delay.items():
             await parts.database.write(store.postpone, numbers, now_ms + delay_ms)
 
@@ -264,8 +269,3 @@ class GatewayWorker:
 
 
 OUTCOME_UNKNOWN_TEXT: Final = "The outcome of the payment is not known yet."
-_REUSED_UETR: Final[Verdict] = refused(
-    OTHER_CONTENT,
-    "An earlier message with this UETR had different content and may have settled. Do not pay "
-    "again. Request its status with a pacs.028.",
-)

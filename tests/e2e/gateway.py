@@ -8,9 +8,9 @@ from dataclasses import replace
 from pathlib import Path
 
 from tallystick.common.clock import unix_ms
+from tallystick.network.proofs.uetr_ids import payment_id
 from tallystick.services.iso import store
 from tallystick.services.iso.config import load_config
-from tallystick.services.iso.message_ids import payment_id
 from tallystick.services.iso.service import RunningGateway, open_gateway
 from tallystick.testing import RunningNetwork
 from tests.unit.network.iso20022.samples import UETR, document

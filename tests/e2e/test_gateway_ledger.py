@@ -13,13 +13,13 @@ from structlog.testing import capture_logs
 from localnet.gateway import LocalHub
 from localnet.network import LocalNetwork
 from tallystick.network.proofs.payment_refs import named_by
+from tallystick.network.proofs.uetr_ids import payment_id
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.genesis import Parameters
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.services.iso import duplicate_check
 from tallystick.services.iso.config import load_config
 from tallystick.services.iso.interbank.commands import open_gateway_admin
-from tallystick.services.iso.message_ids import payment_id
 from tallystick.services.iso.payment_submission import PaymentSubmitter
 from tallystick.services.iso.returns import Returns
 from tallystick.testing import RunningNetwork, running_network
@@ -94,7 +94,7 @@ async def incoming(net: RunningNetwork, bank: Wallet, uetr: str, kind: str = "pa
     ("end", "answers", "moved_minor"),
     [
         ("released", ["ACSC"], 200_00),
-        ("denied", ["RJCT FR01"], 0),
+        ("denied", ["RJCT MS03"], 0),
         ("cancelled", ["RJCT DS02"], 0),
         ("recalled", ["CNCL", "RJCT DS02"], 0),
         ("expired", ["RJCT AB03"], 0),
@@ -241,7 +241,7 @@ async def test_a_bound_token_counts_the_banks_held_and_partial_return(
         assert await refunded_minor(shop, payment, None) == (0, 150_00)
         held = await bank.resolve(bank.account, payment_id("pacs.004", uetr))
         assert await getattr(officer, end)(held)
-        assert await hub.work() == ["ACSC" if returned_minor else "RJCT FR01"]
+        assert await hub.work() == ["ACSC" if returned_minor else "RJCT MS03"]
         assert await refunded_minor(shop, payment, None) == (returned_minor, 0)
         with pytest.raises(RefundTooLarge):
             await shop.refund(payment, shop.terms.text(200_01 - returned_minor, "EUR"))

@@ -17,13 +17,13 @@ from localnet.network import LocalNetwork
 from tallystick.cli import network_app
 from tallystick.common.clock import unix_ms
 from tallystick.network.iso20022.xml_element import Amount
+from tallystick.network.proofs.uetr_ids import payment_id
 from tallystick.network.wire import bounds
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.genesis import Parameters
 from tallystick.network.wire.transactions import Priority
 from tallystick.network.wire.transactions.queues import BusinessDay, date_number
 from tallystick.services.iso.account_reports import ReportFile
-from tallystick.services.iso.message_ids import payment_id
 from tallystick.services.iso.payment_signer import SigningTerms
 from tallystick.services.iso.queue_terms import QueueTerms
 from tallystick.testing import RunningNetwork, running_network

@@ -14,13 +14,13 @@ from localnet.gateway import LocalHub
 from localnet.network import LocalNetwork
 from tallystick.common.clock import unix_ms
 from tallystick.network.proofs.payment_refs import named_by
+from tallystick.network.proofs.uetr_ids import payment_id
 from tallystick.network.wire.genesis import Parameters
 from tallystick.network.wire.transactions import Instruction, Transfer
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.network.wire.transactions.controls import RestrictionFlag
 from tallystick.network.wire.transactions.queues import BusinessDay, date_number
 from tallystick.services.iso import store
-from tallystick.services.iso.message_ids import payment_id
 from tallystick.services.iso.payment_submission import PaymentSubmitter
 from tallystick.testing import RunningNetwork, running_network
 from tallystick.wallet.errors import RefundTooLarge
@@ -243,7 +243,8 @@ async def test_the_customer_cutoff_and_the_close(net, office, uetr):
     async with running(office) as hub, net.wallet("central-bank") as issuer:
         assert await issuer.set_calendar(await issuer.plan_calendar("USD", [day]))
         orders = message(customer), message(uetr, "pacs.009.001.08")
-        assert await hub.answers(*(it.replace("EUR", "USD") for it in orders)) == [
+        orders = (it.replace("EUR", "USD").replace(DAY, str(today)) for it in orders)
+        assert await hub.answers(*orders) == [
             "PDNG",
             "RJCT TM01",
         ]
@@ -258,3 +259,10 @@ async def test_the_customer_cutoff_and_the_close(net, office, uetr):
         assert krone.findtext(".//{*}Err/{*}Prtry") == "AM03"
         await ended(net, uetr, "pacs.009")
         assert await hub.work() == ["RJCT ED05"]
+        next_date = today + timedelta(days=1)
+        next_day = BusinessDay(date_number(next_date), close_ms, *[close_ms + HOUR_MS] * 3)
+        assert await issuer.set_calendar(await issuer.plan_calendar("USD", [next_day]))
+        await fund(net, asset="USD")
+        await hub.hub.rules.refresh()
+        again = message(uetr, "pacs.009.001.08").replace("EUR", "USD").replace(DAY, str(next_date))
+        assert await hub.answers(again) == ["ACSC"]

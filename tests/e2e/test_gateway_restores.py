@@ -18,9 +18,10 @@ import pytest
 from localnet.gateway import LocalHub
 from localnet.network import LocalNetwork
 from tallystick.network.iso20022.messages import read_in_parts
+from tallystick.network.proofs.uetr_ids import payment_id
 from tallystick.services.iso import store
 from tallystick.services.iso.duplicate_check import DuplicateCheck, unknown
-from tallystick.services.iso.message_ids import legacy_key_of, payment_id
+from tallystick.services.iso.message_ids import legacy_key_of
 from tallystick.services.iso.payment_status import OPEN, Verdict, refused
 from tallystick.services.iso.routing import DirectoryRouter
 from tallystick.testing import RunningNetwork, running_network
@@ -195,7 +196,7 @@ async def test_a_store_that_lacks_a_payment_reports_what_the_ledger_has(net, off
         async with running(office) as hub:
             assert await hub.answers(message(uetr, QUESTION)) == [status]
             assert await hub.answers(message(uetr, RECALL)) == [resolution]
-            report = await hub.hub.working._parts.asked.status_from_ledger(uetr)
+            report = await hub.hub.working._parts.asked.status_from_ledger(uetr, None)
             assert report is None if uetr == unused else f">{status[:4]}<".encode() in report
 
 

@@ -63,9 +63,14 @@ def reader_cases(histories: Sequence[History]) -> list[tuple[str, str]]:
 def check_sender(scene: Scene, interface: str, history: str) -> None:
     _skip_without_npm(interface)
     payment, sender = scene.payments[interface, history], scene.senders[interface]
-    omitted = dict.fromkeys(sender.omits)
-    assert payment.response == payment.first_outcome._replace(**omitted)
-    assert sender.outcome(payment) == payment.outcome._replace(**omitted)
+    first, last = (
+        outcome._replace(reason=sender.conceals.get(outcome.reason, outcome.reason))._replace(
+            **dict.fromkeys(sender.omits)
+        )
+        for outcome in (payment.first_outcome, payment.outcome)
+    )
+    assert payment.response == first
+    assert sender.outcome(payment) == last
     for account in payment.accounts:
         assert http_books_balance(scene, account) == account.balance
 

@@ -32,7 +32,6 @@ OUTCOMES = {
     "PDNG": ("held", "A_PERSON_DECIDES"),
     "RJCT AM04": ("rejected", "INSUFFICIENT_FUNDS"),
     "RJCT AM02": ("rejected", "CAP_PER_PAYMENT"),
-    "RJCT FR01": ("rejected", "DENIED"),
     "RJCT DS02": ("rejected", "CANCELLED"),
     "RJCT AB03": ("expired", "NOBODY_DECIDED"),
     "RJCT MS03": ("rejected", "DECLINED"),
@@ -44,7 +43,6 @@ OUTCOMES = {
 BY_TEXT = {
     "queued until the account has enough funds": ("queued", "INSUFFICIENT_FUNDS"),
     "queued until its earliest": ("queued", "AWAITING_EARLIEST_TIME"),
-    "queued behind": ("queued", "BEHIND_IN_QUEUE"),
     "from its queue": ("rejected", "REVOKED"),
     "still queued at its deadline": ("expired", "NOT_FUNDED"),
     "The customer cut-off": ("rejected", "AFTER_CUSTOMER_CUTOFF"),
@@ -57,6 +55,7 @@ BY_TEXT = {
 class Pacs(Sender):
     features: ClassVar = {"hold", "queue"}
     omits: ClassVar = ("amount",)
+    conceals: ClassVar = {"DENIED": "DECLINED"}
     _said = ""
     """The XML of the latest responses."""
 

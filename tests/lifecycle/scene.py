@@ -15,11 +15,11 @@ from typer.testing import CliRunner, Result
 from tallystick import LocalSigner, Wallet
 from tallystick.__main__ import app
 from tallystick.network.proofs.state_records import ProvenRecord
+from tallystick.network.proofs.uetr_ids import payment_id
 from tallystick.network.wire.ids import AccountId
 from tallystick.services.books.config import load_config
 from tallystick.services.books.processes import open_books
 from tallystick.services.books.read_snapshot import Books
-from tallystick.services.iso.message_ids import payment_id
 from tallystick.testing import RunningNetwork
 from tallystick.wallet.blocking import BlockingWallet
 from tests.lifecycle.actions import act, lift_restrictions

@@ -28,6 +28,8 @@ class Sender:
     features: ClassVar[set[str]] = {"hold"}
     omits: ClassVar[tuple[str, ...]] = ()
     """Fields of `Outcome` that the interface does not report."""
+    conceals: ClassVar[dict[str, str]] = {}
+    """Reasons that the interface must not reveal, and those that it reports instead."""
 
     def __init__(self, scene: Scene) -> None:
         self.scene = scene

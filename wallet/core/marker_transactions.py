@@ -8,7 +8,6 @@ them gets it. Its `payload_root` is a note that records why the id was used.
 
 from typing import Final
 
-from tallystick.network.proofs.payment_details import uetr_of
 from tallystick.network.proofs.payment_refs import is_marker
 from tallystick.network.proofs.uetr_ids import parse_uetr_id
 from tallystick.network.wire.ids import AccountId, PaymentId
@@ -17,18 +16,6 @@ from tallystick.wallet.core.tx_builder import Terms, envelope_of
 
 REJECTION_PREFIX: Final = b"refused:"
 """The start of the note of a marker that records a rejection. The reason code follows."""
-RETURN_PREFIX: Final = b"pacs.004".ljust(16, b"\0")
-"""The first 16 bytes of the id of an ISO 20022 return. The remaining 16 are the original payment's
-UETR.
-"""
-_BANK_TRANSFER_PREFIX: Final = b"pacs.009".ljust(16, b"\0")
-
-
-def return_id_of(id_: bytes) -> PaymentId | None:
-    """Return the id of the pacs.004 return for a payment, or None if the payment has no UETR."""
-    if uetr_of(id_) is None and not id_.startswith(_BANK_TRANSFER_PREFIX):
-        return None
-    return PaymentId(RETURN_PREFIX + id_[16:])
 
 
 def rejection_code(id_: bytes, note: bytes | None) -> str | None:

@@ -5,15 +5,23 @@ Before the gateway pays it, it reserves the amount with a marker transaction und
 next refund id, so a concurrent refund cannot miss it.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
 from tallystick.network.proofs.payment_details import payment_in
+from tallystick.network.proofs.uetr_ids import return_ids_of
 from tallystick.network.wire.ids import ParticipantId, PaymentId
 from tallystick.network.wire.transactions.codec import decode
-from tallystick.wallet.core.marker_transactions import note_of, return_id_of
-from tallystick.wallet.core.outcomes import Interim, Outcome, ReceiptOutcome, Rejected, Settled
+from tallystick.wallet.core.marker_transactions import note_of
+from tallystick.wallet.core.outcomes import (
+    Expired,
+    Interim,
+    Outcome,
+    ReceiptOutcome,
+    Rejected,
+    Settled,
+)
 from tallystick.wallet.errors import Archived, Denied, NotAccepted, NotFound, Unreachable
 from tallystick.wallet.history.entries import Entry
 from tallystick.wallet.payment_requests.request_payer import PayingWallet
@@ -43,17 +51,25 @@ async def returned(
         Unreachable: Neither the nodes nor the books service can say whether a return exists.
         NotAccepted: With NOT_READY, if only the books service can say, and it is behind.
     """
-    id_ = return_id_of(payment.id)
-    if id_ is None:
-        return Returned()
-    own = await wallet.used_ids.outcome_ever(wallet.account, id_, timeout_s)
-    if not isinstance(own, NoOutcome):
-        return _amount(own, payment)
-    markers = (each for each in used if isinstance(each, Rejected))
-    reserved = [it.amount_minor or 0 for it in markers if _note(it) == id_]
-    if reserved:
-        return Returned(pending_minor=max(reserved))
-    proven = await _from_root_account(wallet, payment, id_)
+    ids = return_ids_of(payment.id)
+    markers = [outcome for outcome in used if isinstance(outcome, Rejected)]
+    for id_ in ids:  # A return that has missed its value date is sent again under the next id.
+        own = await wallet.used_ids.outcome_ever(wallet.account, id_, timeout_s)
+        if isinstance(own, Settled | Interim):
+            return _amount(own, payment)
+        if isinstance(own, NoOutcome):
+            reserved = [marker.amount_minor or 0 for marker in markers if _note(marker) == id_]
+            if reserved or id_ != ids[0]:
+                return Returned(pending_minor=max(reserved, default=0))
+            return await _from_other_accounts(wallet, payment, ids)
+    return Returned()
+
+
+async def _from_other_accounts(
+    wallet: PayingWallet, payment: Entry, ids: Sequence[PaymentId]
+) -> Returned:
+    """Return how much of a payment a gateway that pays from another account has sent back."""
+    proven = await _from_root_account(wallet, payment, ids)
     if proven is not None and any(proven):
         return proven
     if not wallet.books.known:
@@ -71,7 +87,7 @@ async def returned(
 
 
 async def _from_root_account(
-    wallet: PayingWallet, payment: Entry, id_: PaymentId
+    wallet: PayingWallet, payment: Entry, ids: Sequence[PaymentId]
 ) -> Returned | None:
     """Return how much of a payment the bank has sent back to the payer from its own root account.
     Return None if the access token may not look this up or the block was pruned.
@@ -80,8 +96,10 @@ async def _from_root_account(
         bank = ParticipantId((await wallet.reader.balance(wallet.account)).participant)
         root = wallet.terms.root_account(bank)
         with suppress(NotFound):
-            if root != wallet.account:
-                return _amount(await wallet.reader.resolve(root, id_, None), payment)
+            for id_ in ids if root != wallet.account else ():
+                outcome = await wallet.reader.resolve(root, id_, None)
+                if not isinstance(outcome, Rejected | Expired):
+                    return _amount(outcome, payment)
         return Returned()
     return None
 

@@ -9,6 +9,7 @@ from typing import Final
 from sqlalchemy import select
 
 from tallystick.network.proofs.receipts import INTERIM, Status
+from tallystick.network.proofs.uetr_ids import return_ids_of
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.cursor import Place
@@ -17,7 +18,6 @@ from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.tables import id_end
 from tallystick.services.books.view_models import AsOf
 from tallystick.services.books.visibility import Viewer
-from tallystick.wallet.core.marker_transactions import return_id_of
 
 _LEAVE_THE_ID: Final = (
     RejectReason.UNKNOWN_ACCOUNT,
@@ -51,15 +51,15 @@ def returned(
         raise Refused(
             RejectReason.NOT_FOUND, f"The account received no payment at ledger position {place}."
         )
-    id_ = return_id_of(paid.id)
-    if id_ is None:
+    ids = return_ids_of(paid.id)
+    if not ids:
         return 0, 0, look.as_of
     rows = look.connection.execute(
         select(payments.payer, payments.status, payments.amount_minor)
         .join_from(look.tables.payments, accounts, accounts.c.number == payments.payer)
         .where(
-            payments.id_end == id_end(id_),
-            payments.id == id_,
+            payments.id_end == id_end(ids[0]),
+            payments.id.in_(ids),
             accounts.c.participant == paid.participant,
             payments.payee == paid.payer,
             payments.asset == paid.asset,

@@ -14,6 +14,7 @@ from tallystick.common.atomic_files import write_output
 from tallystick.common.clock import unix_ms
 from tallystick.network.iso20022.message_proof import proof_to_bytes
 from tallystick.network.proofs.payment_details import parse_id
+from tallystick.network.proofs.uetr_ids import ids_for_uetr
 from tallystick.network.transport.tls import spki_hash
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.genesis import Genesis
@@ -37,7 +38,6 @@ from tallystick.services.iso.interbank.gateway_descriptor import (
 from tallystick.services.iso.interbank.gateway_keys import GatewayKeys, make_keys
 from tallystick.services.iso.interbank.message_proofs import prove
 from tallystick.services.iso.interbank.tables import HUB_CARDS
-from tallystick.services.iso.message_ids import payment_ids
 from tallystick.services.iso.store_setup import prepare_store
 from tallystick.services.personal_data.vault import open_vault
 from tallystick.wallet.errors import WalletError
@@ -208,7 +208,7 @@ def _ids(payment: str) -> list[bytes]:
     refer to. Several payments can share a UETR.
     """
     id_ = parse_id(payment)
-    return payment_ids(payment.lower()) if _UETR.fullmatch(payment) else [id_]
+    return [*ids_for_uetr(payment)] if _UETR.fullmatch(payment) else [id_]
 
 
 def _content(file: Path) -> bytes:

@@ -26,6 +26,7 @@ from tallystick.services.iso.interbank.inbound_delivery import (
     SettledInboundPayment,
 )
 from tallystick.services.iso.interbank.local_identity import LocalGateway
+from tallystick.services.iso.interbank.lost_messages import LostMessages
 from tallystick.services.iso.interbank.receiver import EnvelopeReceiver
 from tallystick.services.iso.interbank.root_keys import LedgerRoots
 from tallystick.services.iso.interbank.sender import InterbankSender
@@ -59,6 +60,7 @@ class InterbankComponents:
     passing: Handovers
     taking: EnvelopeReceiver
     arriving: InboundDelivery
+    lost_messages: LostMessages
 
 
 @asynccontextmanager
@@ -97,13 +99,13 @@ async def open_interbank(
     own = LocalGateway(files.card, files.keys)
     async with open_cards(config, books) as cards:
         passing = InterbankSender(own, cards, books.database, vault)
-        taking = EnvelopeReceiver(own, cards, books, vault, directory)
+        taking = EnvelopeReceiver(own, cards, books, vault, directory, passing)
         arriving = InboundDelivery(
             books, vault, AtomicFolder(files.received), by, _report, screening=screening
         )
-        handovers = Handovers(passing)
+        handovers, lost_messages = Handovers(passing), LostMessages(books, passing, own.card.bank)
         try:
-            yield InterbankComponents(handovers, taking, arriving)
+            yield InterbankComponents(handovers, taking, arriving, lost_messages)
         finally:
             await handovers.close()
             await passing.close()

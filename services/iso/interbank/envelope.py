@@ -81,6 +81,12 @@ class Notice(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
     head: Head | None
 
 
+RESEND_REQUEST: Final = "rsnd.001.001.01"
+"""The name of a notice that asks for the message of the payment `about` to be sent again. It is
+not an ISO 20022 message, and its document is ignored.
+"""
+
+
 class Batch(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
     """The plaintext of an envelope."""
 

@@ -1,17 +1,17 @@
 """Looks up the data subjects of the payments that returns, recalls and status reports refer to."""
 
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping, Sequence
 
 from sqlalchemy import Connection, select
 
 from tallystick.network.iso20022.values import Content
+from tallystick.network.proofs.uetr_ids import attempt_id, ids_for_uetr
 from tallystick.services.books.database import Database
 from tallystick.services.iso import store
 from tallystick.services.iso.data_subjects import Originals, referenced_uetrs
 from tallystick.services.iso.interbank import store as passed
 from tallystick.services.iso.interbank.tables import HUB_CARDS
-from tallystick.services.iso.message_ids import payment_ids
 from tallystick.services.iso.stored_messages import people_of
 from tallystick.services.personal_data.vault import PersonId
 
@@ -26,12 +26,33 @@ async def originals_of(database: Database, contents: Iterable[Content | None]) -
 
 
 def _people(connection: Connection, uetrs: set[str]) -> Originals:
-    ids = {id_: uetr for uetr in uetrs for id_ in payment_ids(uetr)}
-    found: dict[str, list[PersonId]] = defaultdict(list)
-    for id_, taken in store.found(connection, ids).items():
-        found[ids[id_]] += people_of(taken.people)
+    ids: dict[bytes, str] = {id_: uetr for uetr in uetrs for id_ in ids_for_uetr(uetr)}
+    people: dict[str, list[PersonId]] = defaultdict(list)
+    for id_, row in store.found(connection, ids).items():
+        people[ids[id_]] += people_of(row.people)
     banks = connection.scalars(select(HUB_CARDS.c.bank)).all()
-    keys = [passed.Key(passed.Side.GOT, bank, id_) for bank in banks for id_ in ids]
-    for key, got in passed.found(connection, keys).items():
-        found[ids[key.id]] += got.people
-    return found
+    for key, received in _received_messages(connection, banks, ids).items():
+        people[ids[key.id]] += received.people
+    return people
+
+
+def _received_messages(
+    connection: Connection, banks: Sequence[int], uetrs_by_id: Mapping[bytes, str]
+) -> dict[passed.Key, passed.Row]:
+    """Return the messages with these ids that other banks have sent.
+
+    If a UETR has a first attempt, only its senders are searched for later attempts.
+    """
+    first_ids = {attempt_id(id_, 1) for id_ in uetrs_by_id}
+    keys = [passed.Key(passed.Side.GOT, bank, id_) for bank in banks for id_ in first_ids]
+    rows = passed.found(connection, keys)
+    senders: dict[str, set[int]] = defaultdict(set)
+    for key in rows:
+        senders[uetrs_by_id[key.id]].add(key.bank)
+    later_keys = [
+        passed.Key(passed.Side.GOT, bank, id_)
+        for id_, uetr in uetrs_by_id.items()
+        if id_ not in first_ids
+        for bank in senders.get(uetr, banks)
+    ]
+    return rows | passed.found(connection, later_keys)

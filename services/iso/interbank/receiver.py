@@ -28,6 +28,7 @@ from tallystick.services.iso.interbank.descriptor_store import DescriptorStore
 from tallystick.services.iso.interbank.envelope import (
     ANSWER,
     ENVELOPE,
+    RESEND_REQUEST,
     AcceptedMessage,
     AnnouncedPayment,
     Answer,
@@ -45,6 +46,7 @@ from tallystick.services.iso.interbank.message_validation import (
     validate_notice,
 )
 from tallystick.services.iso.interbank.original_payments import originals_of
+from tallystick.services.iso.interbank.sender import InterbankSender
 from tallystick.services.iso.interbank.store import Key, New, Row, Side, State
 from tallystick.services.personal_data.vault import Vault
 
@@ -76,6 +78,7 @@ class EnvelopeReceiver:
         books: Books,
         vault: Vault,
         directory: Directory,
+        sender: InterbankSender,
         clock_ms: Callable[[], int] = unix_ms,
     ) -> None:
         self._own = own
@@ -83,6 +86,7 @@ class EnvelopeReceiver:
         self._books = books
         self._vault = vault
         self._directory = directory
+        self._sender = sender
         self._clock_ms = clock_ms
         self._exponents = {each.code: each.exponent for each in books.genesis.assets}
         self._reading = asyncio.Semaphore(CONCURRENT_READS_MAX)
@@ -140,16 +144,29 @@ class EnvelopeReceiver:
         promised, twice = await self._keep(
             sender, own, [(each, its) for each, its in sound if _id(each) not in wrong]
         )
-        wrong |= twice
+        wrong |= twice | await self._resend_messages(sender.bank, batch)
         newer = own if envelope.sealing_key != own.sealing_key else None
         return ANSWER.encode(Answer(1, tuple(promised), tuple(wrong.values()), newer))
+
+    async def _resend_messages(self, bank: int, batch: Batch) -> dict[bytes, RejectedMessage]:
+        """Send the lost messages that a bank asks for, and return the replies to its requests."""
+        requests = [notice for notice in batch.notices if notice.name == RESEND_REQUEST]
+        if not requests:
+            return {}
+        ids = [request.about for request in requests]
+        replies = await self._sender.resend(bank, ids, self._clock_ms())
+        return {
+            request.notice: refusal(request.notice, reply.code, reply.sentence)
+            for request, reply in zip(requests, replies, strict=True)
+        }
 
     def _judged(self, batch: Batch) -> tuple[list[ValidatedMessage], dict[bytes, RejectedMessage]]:
         """Validate each message of a batch, and return the valid ones and the rejections."""
         sound: list[ValidatedMessage] = []
         wrong = {}
         now_ms = self._clock_ms()
-        messages: tuple[AnnouncedPayment | Notice, ...] = (*batch.payments, *batch.notices)
+        notices = [notice for notice in batch.notices if notice.name != RESEND_REQUEST]
+        messages: tuple[AnnouncedPayment | Notice, ...] = (*batch.payments, *notices)
         for each in messages:
             if isinstance(each, AnnouncedPayment):
                 message, fault = validate_announced_payment(each, self._exponents, now_ms)

@@ -30,6 +30,7 @@ from tallystick.services.iso.interbank.app_header import head_of
 from tallystick.services.iso.interbank.descriptor_store import DescriptorStore
 from tallystick.services.iso.interbank.envelope import (
     ANSWER,
+    RESEND_REQUEST,
     AcceptedMessage,
     AnnouncedPayment,
     Answer,
@@ -97,6 +98,8 @@ class DeliveryFailure:
 
 AGAIN: Final = ""
 """The reason code of a temporary failure."""
+_NOT_STORED: Final = DeliveryFailure("NOOR", "the payer's gateway does not have the message")
+_RESENT: Final = DeliveryFailure(AGAIN, "the message was sent again")
 
 
 class InterbankSender:
@@ -146,6 +149,36 @@ class InterbankSender:
         found = [ends[each.notice] for each in notices]
         return [each if isinstance(each, DeliveryFailure) else None for each in found]
 
+    async def request_resend(self, bank: int, payments: Sequence[bytes]) -> list[DeliveryFailure]:
+        """Ask a bank's gateway to send the messages of these payments again.
+
+        A request is never acknowledged. The reply is final if the message cannot be expected.
+        """
+        requests = [Notice(id_, id_, RESEND_REQUEST, b"-", None) for id_ in payments]  # type: ignore[arg-type]
+        replies: dict[bytes, bytes | DeliveryFailure] = {}
+        for batch in _batches(requests):
+            replies |= await self._hand(bank, Batch(1, (), batch), {})
+        return [_resend_result(replies[id_]) for id_ in payments]
+
+    async def resend(
+        self, bank: int, payments: Sequence[bytes], now_ms: int
+    ) -> list[DeliveryFailure]:
+        """Send the messages that a bank once acknowledged for these payments to it again, and
+        return the replies to its requests.
+
+        Each keeps its salt, so it has the commitment that the payment carries on the ledger.
+        """
+        keys = [Key(Side.GIVEN, bank, id_) for id_ in payments]
+        rows = list((await self._database.read(store.found, keys)).values())
+        stored = list(filter(None, await asyncio.to_thread(store.payments_in, self._vault, rows)))
+        contents = {payment.payment: _content(message) for payment, message in stored}
+        until_ms = now_ms + 2 * bounds.CLOCK_MS
+        announced = [structs.replace(payment, until_ms=until_ms) for payment, _ in stored]
+        results: dict[bytes, bytes | DeliveryFailure] = {}
+        for batch in _batches(announced):
+            results |= await self._hand(bank, Batch(1, batch, ()), contents)
+        return [_resend_result(results.get(id_, _NOT_STORED)) for id_ in payments]
+
     async def close(self) -> None:
         """Close the connections."""
         await self.calls.close()
@@ -178,6 +211,8 @@ class InterbankSender:
         sent = _sent(batch)
         new = []
         for each in answer.taken:
+            if each.id not in said:  # a request for a lost message is not evidence
+                continue
             message = sent[each.id]
             if isinstance(message, AnnouncedPayment):
                 message = structs.replace(message, salt=each.salt)
@@ -193,6 +228,10 @@ _TOO_LARGE: Final = DeliveryFailure(
     "FF01",
     f"the message exceeds the limit of {bounds.DOCUMENT_BYTES_MAX} bytes for interbank messages",
 )
+
+
+def _resend_result(result: bytes | DeliveryFailure) -> DeliveryFailure:
+    return result if isinstance(result, DeliveryFailure) else _RESENT
 
 
 def _is_large(message: Message) -> bool:

@@ -191,6 +191,15 @@ def found(connection: Connection, keys: Sequence[Key]) -> dict[Key, Row]:
     return rows
 
 
+def existing_keys(connection: Connection, keys: Sequence[Key]) -> set[Key]:
+    """Return those of these keys that have a row."""
+    return {
+        key_from(raw)
+        for chunk in _key_chunks(keys)
+        for raw in connection.scalars(select(PASSED.c.key).where(PASSED.c.key.in_(chunk)))
+    }
+
+
 def row_of(row: SqlRow[Any]) -> Row:
     """Convert a database row to a `Row`."""
     people = row.people

@@ -36,6 +36,11 @@ _OPEN: Final = PASSED.c.until_ms.is_not(None)
 Index("passed_messages_open", PASSED.c.key, PASSED.c.root, sqlite_where=_OPEN, postgresql_where=_OPEN)  # fmt: skip
 Index("passed_messages_until", PASSED.c.until_ms, sqlite_where=_OPEN, postgresql_where=_OPEN)
 
+CHECKED_POSITION: Final = Table(
+    "passed_position", STORE, Column("position", NUMBER, primary_key=True, autoincrement=False)
+)
+"""One row: the ledger position up to which lost messages were searched for (`lost_messages`)."""
+
 HUB_CARDS: Final = Table(
     "hub_cards",
     STORE,

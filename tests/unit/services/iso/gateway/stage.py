@@ -8,7 +8,7 @@ import asyncio
 import uuid
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager
-from datetime import UTC, tzinfo
+from datetime import UTC, date, tzinfo
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -20,11 +20,13 @@ from tallystick.network.iso20022.values import StatusReport
 from tallystick.services.books.database import Database
 from tallystick.services.books.store.migration_runner import migrate
 from tallystick.services.iso import store
+from tallystick.services.iso.duplicate_check import EarlierTransaction
 from tallystick.services.iso.inbox import Inbox
 from tallystick.services.iso.inquiries import InquiryResults
 from tallystick.services.iso.intake import Intake
 from tallystick.services.iso.interbank.atomic_folder import AtomicFolder
 from tallystick.services.iso.metrics import GatewayMetrics
+from tallystick.services.iso.payment_attempts import PaymentAttempts
 from tallystick.services.iso.payment_routes import Paid, Verdicts
 from tallystick.services.iso.payment_status import Verdict
 from tallystick.services.iso.responses import GatewayResponses
@@ -53,8 +55,18 @@ class Payments:
         self.paid += [row.key for row, _ in payments if row.key not in self.paid]
         yield {row.number: self.verdict(row, message) for row, message in payments}
 
-    async def close_ids(self, refusals: Mapping[bytes, Verdict]) -> set[bytes]:
-        return set(refusals)
+
+class UnusedIds:
+    """A fake for `DuplicateCheck` and `Refusals`, for a ledger on which no id has been used."""
+
+    async def among(self, ids: Sequence[bytes]) -> dict[bytes, EarlierTransaction]:
+        return {}
+
+    async def record_missed_dates(self, dates: Mapping[bytes, date]) -> dict[bytes, date]:
+        return dict(dates)
+
+    async def refuse(self, refusals: Mapping[bytes, Verdict]) -> dict[bytes, EarlierTransaction]:
+        return {id_: EarlierTransaction(verdict) for id_, verdict in refusals.items()}
 
 
 class Hub:
@@ -82,7 +94,10 @@ class Hub:
             self.database, self.vault, by, AtomicFolder(self.out), self.watch, clock
         )
         self.intake = Intake(self.database, self.vault, clock, self.zone)
-        parts = WorkerParts(self.database, self.vault, self.payments, self.answers, self, clock)
+        attempts = PaymentAttempts(UnusedIds(), UnusedIds(), self.database, self.vault)
+        parts = WorkerParts(
+            self.database, self.vault, self.payments, attempts, self.answers, self, clock
+        )
         self.working = GatewayWorker(parts, open_after_ms=30_000)
         self.inbox = Inbox(self.folder / "in", self.intake, self.answers, self.working.call)
         await self.intake.begin()

@@ -17,7 +17,13 @@ from tallystick.services.iso.business_days import day_report
 from tallystick.services.iso.execution_dates import instant_ms
 from tallystick.services.iso.pacs008_builder import pacs008_for_order
 from tallystick.services.iso.payment_status import rejected
-from tallystick.services.iso.queue_terms import NOT_DUE, QueueTerms, queue_terms
+from tallystick.services.iso.queue_terms import (
+    DATE_CLOSED,
+    NOT_DUE,
+    QueueTerms,
+    is_date_withdrawn,
+    queue_terms,
+)
 from tests.unit.network.iso20022.samples import DAY, agent, document
 
 ZURICH = ZoneInfo("Europe/Zurich")
@@ -58,14 +64,18 @@ def times(start: str = "", end: str = "") -> str:
     ("day", "more", "hour", "expected"),
     [
         (28, "", 10, (0, ms(28, 11))),
-        (27, times("15:00:00"), 10, (0, ms(28, 11))),
+        (27, times("15:00:00"), 10, "TM01"),
+        (28, times("21:00:00"), 10, "TM01"),
         (28, times("15:00:00"), 10, (ms(28, 15), ms(28, 16))),
         (28, times("11:00:00Z", "24:00:00"), 10, (ms(28, 12), ms(29, 0))),
         (28, "", 6, (ms(28, 7), ms(28, 8))),
-        (28, "", 19, (0, ms(28, 20))),  # the ledger rejects it, because no day is open
+        (28, "", 19, "TM01"),
+        (28, "", 21, "TM01"),
         (29, "", 19, (ms(28, 20), ms(28, 21))),
         (29, "", 21, (0, ms(28, 22))),
-        (29, "", 10, NOT_DUE),
+        (29, "", 10, (ms(28, 20), ms(28, 21))),
+        (29, "", 6, NOT_DUE),
+        (28, "<SttlmTmReq><TillTm>14:00:00</TillTm></SttlmTmReq>", 10, (0, ms(28, 14))),
         (30, times("08:00:00"), 21, NOT_DUE),
         (28, times(end="10:00:00"), 10, "AB03"),
         (28, times("12:00:00", "12:00:00"), 10, "DT01"),
@@ -170,3 +180,71 @@ def test_a_date_outside_the_calendar_is_an_error_and_no_calendar_is_always_open(
 
 def test_a_full_queue_has_its_own_reason():
     assert rejected(RejectReason.QUEUE_FULL).reason == "QUEUE_FULL"
+
+
+def order(requested: str):
+    text = document("pain.001.001.09").replace(f"<Dt>{DAY}</Dt>", requested)
+    return next(read_in_parts([text.encode()]))
+
+
+def test_past_date_is_paid_without_a_calendar_or_if_the_bank_allows_it():
+    for calendar, is_allowed in ((NO_CALENDAR, False), (CALENDAR, True)):
+        terms = queue_terms(message(27), at(28, 10), calendar, HOUR_MS, is_allowed)
+        assert (terms.earliest_ms, terms.next_opening_ms) == (0, None)
+
+
+def test_payment_must_be_ordered_before_the_next_business_day_opens():
+    assert queue_terms(message(28), at(28, 15), CALENDAR, HOUR_MS).next_opening_ms == ms(28, 20)
+
+
+def test_todays_date_waits_while_yesterdays_business_day_is_open():
+    late_day = BusinessDay(20270128, ms(28, 7), *[ms(29, 2)] * 3)
+    days = late_day, BusinessDay(20270129, ms(29, 3), *[ms(29, 18)] * 3)
+    terms = queue_terms(message(29), at(29, 1), replace(CALENDAR, days=days), HOUR_MS)
+    assert terms.earliest_ms == ms(29, 3)
+
+
+@pytest.mark.parametrize(
+    ("requested", "is_closed"),
+    [
+        ("<Dt>2027-01-28</Dt>", True),
+        ("<Dt>1999-01-01</Dt>", False),
+        ("<DtTm>2027-01-28T15:00:00</DtTm>", True),
+        ("<DtTm>2027-01-28T20:30:00</DtTm>", False),
+    ],
+)
+def test_order_for_a_closed_business_day_is_rejected(requested, is_closed):
+    terms = queue_terms(order(requested), at(28, 21), CALENDAR, HOUR_MS)
+    assert terms is DATE_CLOSED if is_closed else isinstance(terms, QueueTerms)
+
+
+@pytest.mark.parametrize(
+    ("days", "now_ms", "is_withdrawn"),
+    [
+        (CALENDAR.days, ms(28, 10), False),
+        (
+            (CALENDAR.days[0], BusinessDay(20270129, ms(29, 7), *[ms(29, 18)] * 3)),
+            ms(28, 10),
+            False,
+        ),
+        (
+            (CALENDAR.days[0], BusinessDay(20270130, ms(29, 20), *[ms(30, 18)] * 3)),
+            ms(28, 10),
+            True,
+        ),
+        (
+            (CALENDAR.days[0], BusinessDay(20270130, ms(28, 20), *[ms(30, 18)] * 3)),
+            ms(28, 10),
+            True,
+        ),
+        ((BusinessDay(20270130, ms(29, 20), *[ms(30, 18)] * 3),), ms(31, 10), False),
+        (CALENDAR.days[:1], ms(28, 10), False),
+    ],
+)
+def test_date_is_withdrawn_only_if_the_calendar_skips_it(days, now_ms, is_withdrawn):
+    calendar = replace(CALENDAR, days=days)
+    assert is_date_withdrawn(message(29), ms(28, 20), calendar, now_ms) is is_withdrawn
+
+
+def test_denied_payment_is_reported_like_any_confidential_control():
+    assert rejected(RejectReason.DENIED) == rejected(RejectReason.DECLINED)

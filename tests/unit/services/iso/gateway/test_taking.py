@@ -1,12 +1,15 @@
 """A message file is accepted completely or not at all, and each payment is accepted once."""
 
+import re
+
 import pytest
 
 from tallystick.network.iso20022.messages import read_in_parts
 from tallystick.network.iso20022.xml_element import Amount
+from tallystick.network.proofs.uetr_ids import payment_id
 from tallystick.services.iso.amounts import amount_of
-from tallystick.services.iso.message_ids import derived_uetr, key_of, payment_id
-from tests.unit.network.iso20022.samples import UETR, document, one
+from tallystick.services.iso.message_ids import derived_uetr, key_of
+from tests.unit.network.iso20022.samples import HEADER, UETR, document, one
 from tests.unit.services.iso.gateway.stage import hub, payment, uetrs
 
 
@@ -142,3 +145,13 @@ def test_an_order_without_a_uetr_is_paid_under_the_one_that_it_travels_with():
 def test_the_ledger_may_have_other_decimals_than_the_message(exponent, paid):
     found = amount_of(one(document()), {"EUR": exponent})
     assert getattr(found, "reason", found) == paid
+
+
+@pytest.mark.parametrize("name", ["camt.018.001.05", "camt.060.001.05", "pacs.028.001.03"])
+async def test_query_with_a_new_business_message_id_is_no_duplicate(tmp_path, database, name):
+    header = re.sub("(?<=<MsgDefIdr>)[^<]+", name, HEADER)
+    async with hub(tmp_path, database) as bank:
+        for id_, is_new in (("Q-1", True), ("Q-2", True), ("Q-2", False), ("Q-1", False)):
+            query = re.sub("(?<=<BizMsgIdr>)[^<]+", id_, header) + document(name)
+            taken = await bank.take(query.replace(">M-1<", ">NONREF<"))
+            assert (taken.bad, taken.new) == (None, is_new)

@@ -36,6 +36,7 @@ from tallystick.services.iso.interbank.inbound_delivery import (
     SettledInboundPayment,
 )
 from tallystick.services.iso.interbank.local_identity import LocalGateway
+from tallystick.services.iso.interbank.lost_messages import LostMessages
 from tallystick.services.iso.interbank.peer_client import PATH
 from tallystick.services.iso.interbank.receiver import EnvelopeReceiver
 from tallystick.services.iso.interbank.root_keys import RootKeys
@@ -107,8 +108,9 @@ class Hub:
         self.cards = DescriptorStore(self.database, digester, TownRoots(town), clock)
         self.passing = InterbankSender(own, self.cards, self.database, self.vault)
         self.taking = EnvelopeReceiver(
-            own, self.cards, self.books, self.vault, self._directory, clock
+            own, self.cards, self.books, self.vault, self._directory, self.passing, clock
         )
+        self.lost_messages = LostMessages(self.books, self.passing, self.bank, clock)
         self.arriving = InboundDelivery(
             self.books,
             self.vault,

@@ -1,0 +1,204 @@
+"""Decides which attempt of a payment a message is, when its UETR has been used before.
+
+A payment that misses its value date (TM01, ED05) can be sent again with the same UETR and a later
+date. Each attempt has its own ledger id (`network.proofs.uetr_ids`). A message is moved to an
+attempt's id only after the ledger has proven that every earlier attempt was rejected, so at most
+one attempt can settle.
+
+A payment's transaction does not contain its value date. Before such a rejection is reported, a
+marker records the date (`payment_status.missed_date_id`). A rejected message therefore stays with
+its own attempt after a restore, and is never mistaken for the next one.
+"""
+
+import asyncio
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from datetime import date
+from typing import Final, NamedTuple
+
+from tallystick.network.iso20022.messages import Message
+from tallystick.network.proofs.uetr_ids import ATTEMPTS_MAX, next_attempt_id
+from tallystick.services.books.database import Database
+from tallystick.services.iso import store
+from tallystick.services.iso.duplicate_check import DuplicateCheck
+from tallystick.services.iso.execution_dates import value_date
+from tallystick.services.iso.message_ids import (
+    duplicate_hash,
+    key_of,
+    key_of_other_content,
+    keys_of,
+    uetr_in,
+)
+from tallystick.services.iso.payment_routes import Paid, Verdicts
+from tallystick.services.iso.payment_status import OTHER_CONTENT, Verdict, refused
+from tallystick.services.iso.refusal_markers import Refusals
+from tallystick.services.iso.stored_messages import unsealed
+from tallystick.services.iso.tables import State
+from tallystick.services.personal_data.vault import Vault
+
+_REUSED_UETR: Final = refused(
+    OTHER_CONTENT,
+    "An earlier message with this UETR had different content and may have settled. Do not pay "
+    "again. Request its status with a pacs.028.",
+)
+_DATE_NOT_LATER: Final = refused(
+    OTHER_CONTENT,
+    "An earlier message with this UETR missed its value date. A new attempt needs a later value "
+    f"date, and a UETR has at most {ATTEMPTS_MAX} attempts.",
+)
+
+
+class Attempt(NamedTuple):
+    """The attempt that a message belongs to."""
+
+    id: bytes
+    holder: store.Row | None
+    """The stored message that has this id as its key."""
+    has_missed_date: bool
+
+
+@dataclass(slots=True)
+class Assignments:
+    """The results of `PaymentAttempts.assign`. Messages that it omits must be passed again."""
+
+    moved: list[Paid] = field(default_factory=list)
+    """Messages that now have the id of a later attempt, and are ready to be paid."""
+    rejections: Verdicts = field(default_factory=dict)
+
+
+def needs_assignment(message: Message, verdict: Verdict) -> bool:
+    """Return whether a status may belong to an earlier attempt, so that it must not be reported
+    before `PaymentAttempts.assign` confirms it.
+    """
+    return verdict.allows_later_attempt and uetr_in(message) is not None
+
+
+class PaymentAttempts:
+    """Assigns messages to attempts, and rejects those that conflict with an earlier message."""
+
+    def __init__(
+        self, before: DuplicateCheck, refusals: Refusals, database: Database, vault: Vault
+    ) -> None:
+        self._before = before
+        self._refusals = refusals
+        self._database = database
+        self._vault = vault
+        self._move_lock = asyncio.Lock()
+        """Keeps concurrent batches from moving two messages to the same key."""
+
+    async def assign(self, payments: Sequence[Paid], rejections: Verdicts) -> Assignments:
+        """Move each message to its attempt, or determine its rejection.
+
+        Args:
+            payments: Messages that reuse the key of a different stored message, and messages whose
+                status `needs_assignment`.
+            rejections: The statuses of the latter.
+        """
+        attempts, result = await self._find_attempts(payments), Assignments()
+        conflicts: dict[int, Attempt] = {}
+        for row, message in payments:
+            if (attempt := attempts.get(row.number)) is None:
+                continue
+            if attempt.id == row.key:
+                result.rejections[row.number] = rejections[row.number]
+            elif attempt.holder is None and attempt.id != key_of(message):
+                if await self._move(row, message, attempt.id):
+                    moved = replace(row, key=attempt.id, state=State.RELEASED, signed=None)
+                    result.moved.append((moved, message))
+            elif await self._release_key(row, message, attempt.holder):
+                conflicts[row.number] = attempt
+        result.rejections |= await self._reject_conflicts(conflicts)
+        return result
+
+    async def _find_attempts(self, payments: Sequence[Paid]) -> dict[int, Attempt]:
+        """Return each message's attempt by row number, omitting those that are not known yet.
+
+        It is the first attempt that has not missed a value date before the message's own.
+        """
+        attempts: dict[int, Attempt] = {}
+        candidates = [(key_of(message), row, message) for row, message in payments]
+        while candidates:
+            messages = {id_: message for id_, _, message in reversed(candidates)}
+            holders = await self._database.read(store.found, messages)
+            used = await self._before.among(list(messages))
+            missed = {id_: messages[id_] for id_ in used if used[id_].verdict.has_missed_date}
+            dates = await self._record_dates(missed, holders)
+            later = []
+            for id_, row, message in candidates:
+                if (id_ in used and used[id_].is_unknown) or (id_ in missed and id_ not in dates):
+                    continue
+                is_later = id_ in dates and value_date(message) > dates[id_]
+                if is_later and uetr_in(message) and (next_id := next_attempt_id(id_)):
+                    later.append((bytes(next_id), row, message))
+                else:
+                    attempts[row.number] = Attempt(id_, holders.get(id_), id_ in missed)
+            candidates = later
+        return attempts
+
+    async def _record_dates(
+        self, missed: Mapping[bytes, Message], holders: Mapping[bytes, store.Row]
+    ) -> dict[bytes, date]:
+        """Record the value dates of rejected attempts, and return the dates that the ledger has.
+
+        The date is that of the attempt's stored message. Without one, the message in `missed` is
+        taken for the rejected one, which can never lead to a payment.
+        """
+        dates = {id_: value_date(message) for id_, message in missed.items()}
+        rows = [holders[id_] for id_ in missed if id_ in holders]
+        for row, message in zip(rows, await self._decrypt_messages(rows), strict=True):
+            if message is not None:
+                dates[row.key] = value_date(message)
+        return await self._refusals.record_missed_dates(dates)
+
+    async def _release_key(
+        self, row: store.Row, message: Message, holder: store.Row | None
+    ) -> bool:
+        """Store a conflicting message under a key that is not a payment id.
+
+        Returns False if it is no conflict, but a copy of the holder.
+        """
+        if holder is not None and await self._delete_if_copy(row, message, holder):
+            return False
+        if row.key not in keys_of(message):
+            return True
+        await self._move(row, message, key_of_other_content(key_of(message), message))
+        return False  # its response needs the new key, so it is rejected in the next pass
+
+    async def _move(self, row: store.Row, message: Message, key: bytes) -> bool:
+        """Change a message's key, and return False if another message has that key."""
+        async with self._move_lock:
+            holder = await self._database.keep(store.change_key, row, key)
+        if holder is not None and holder.number != row.number:
+            await self._delete_if_copy(row, message, holder)
+        return holder is not None and holder.number == row.number
+
+    async def _delete_if_copy(self, row: store.Row, message: Message, holder: store.Row) -> bool:
+        """Delete a copy that the intake missed because its original was being moved."""
+        (original,) = await self._decrypt_messages([holder])
+        is_copy = original is not None and duplicate_hash(original) == duplicate_hash(message)
+        if is_copy and holder.state is not State.CHECKED:
+            await self._database.keep(store.forget, [row.key])
+        return is_copy
+
+    async def _reject_conflicts(self, conflicts: Mapping[int, Attempt]) -> Verdicts:
+        """Return AM05 for each message whose attempt has a final outcome on the ledger.
+
+        Until then, a restored database could mistake the message for the attempt's first one, and
+        the attempt could still miss its value date.
+        """
+        ended = {
+            number: attempt
+            for number, attempt in conflicts.items()
+            if attempt.holder is None or attempt.holder.state is State.ENDED
+        }
+        used = await self._refusals.refuse({attempt.id: _REUSED_UETR for attempt in ended.values()})
+        rejections: dict[int, Verdict] = {}
+        for number, attempt in ended.items():
+            outcome = used[attempt.id].verdict
+            if outcome.is_final and outcome.has_missed_date == attempt.has_missed_date:
+                rejections[number] = _DATE_NOT_LATER if attempt.has_missed_date else _REUSED_UETR
+        return rejections
+
+    async def _decrypt_messages(self, rows: Sequence[store.Row]) -> list[Message | None]:
+        pairs = [(row.people, row.sealed) for row in rows]
+        return await asyncio.to_thread(unsealed, self._vault, pairs)

@@ -1,0 +1,163 @@
+"""Finds the payment that a status request or recall refers to, with its current status.
+
+A payment's status is that of its latest attempt (`payment_attempts`). It is read from the ledger
+unless the gateway has stored a final response.
+"""
+
+import asyncio
+from collections.abc import Sequence
+from dataclasses import dataclass
+from datetime import date
+from typing import Final, NamedTuple
+
+from tallystick.network.iso20022.messages import Message
+from tallystick.network.iso20022.status_writer import status_in
+from tallystick.network.iso20022.values import Original
+from tallystick.network.proofs.uetr_ids import (
+    MESSAGE_TYPES,
+    attempt_id,
+    ids_for_uetr,
+    next_attempt_id,
+    parse_uetr_id,
+    payment_id,
+)
+from tallystick.services.books.database import Database
+from tallystick.services.iso import store
+from tallystick.services.iso.duplicate_check import DuplicateCheck
+from tallystick.services.iso.message_ids import PAYMENT_CONTENT_TYPES, is_payment_message, key_of
+from tallystick.services.iso.payment_attempts import needs_assignment
+from tallystick.services.iso.payment_processor import PaymentProcessor
+from tallystick.services.iso.payment_status import OPEN, REJECTED, SETTLED, Verdict
+from tallystick.services.iso.responses import GatewayResponses
+from tallystick.services.iso.stored_messages import unsealed
+from tallystick.services.iso.tables import State
+from tallystick.services.personal_data.vault import Vault
+
+COVERED: Final = "AG03"
+"""The reason for rejecting a pacs.008 that a pacs.009 with the same UETR settles."""
+
+_NOT_ON_LEDGER: Final = Verdict(OPEN, None, "The payment has not reached the ledger yet.")
+_OUTCOME_UNKNOWN: Final = Verdict(OPEN, None, "The outcome of the payment is not known yet.")
+_DATE_NOT_RECEIVED: Final = Verdict(
+    OPEN,
+    None,
+    "This UETR was rejected for an earlier value date, and has not been received with this one. It "
+    "is safe to resend it: it is paid at most once.",
+)
+
+
+class FoundPayment(NamedTuple):
+    """A payment that was found in the gateway's database or on the ledger, with its status."""
+
+    key: bytes
+    """The payment's id on the ledger."""
+    verdict: Verdict
+    row: store.Row | None
+
+
+@dataclass(frozen=True, slots=True)
+class PaymentFinder:
+    """Looks up payments by UETR, in the gateway's database and on the ledger."""
+
+    database: Database
+    vault: Vault
+    answers: GatewayResponses
+    before: DuplicateCheck
+    paying: PaymentProcessor
+
+    async def find(self, original: Original) -> FoundPayment | None:
+        """Return the latest attempt of the payment that a message refers to.
+
+        A missed value date is reported only if no later attempt is known to be on its way, because
+        the sender may pay again with another UETR.
+        """
+        payment = await self._select_payment(original)
+        if payment is None or not payment.verdict.has_missed_date:
+            return payment
+        if await self._has_unassigned_message(attempt_id(payment.key, 1)):
+            return payment._replace(verdict=_NOT_ON_LEDGER)
+        if original.settlement_date is not None:
+            dates = await self.before.missed_dates([payment.key])
+            missed_date = dates.get(payment.key, date.max)
+            if missed_date is None:
+                payment = payment._replace(verdict=_OUTCOME_UNKNOWN)
+            elif missed_date < original.settlement_date:
+                payment = payment._replace(verdict=_DATE_NOT_RECEIVED)
+        # A message may have been assigned to the next attempt in the meantime.
+        latest = await self._select_payment(original)
+        return payment if latest is None or latest.key == payment.key else latest
+
+    async def current_status(self, row: store.Row) -> Verdict:
+        """Return the ledger's status of a stored payment."""
+        (message,) = await self.decrypt_messages([row])
+        if message is None:
+            earlier = (await self.before.among([row.key])).get(row.key)
+            return _NOT_ON_LEDGER if earlier is None else earlier.verdict
+        verdict = await self.paying.status((row, message))
+        return _NOT_ON_LEDGER if verdict is None or needs_assignment(message, verdict) else verdict
+
+    async def decrypt_messages(self, rows: Sequence[store.Row]) -> list[Message | None]:
+        """Return the messages of these rows, with None for an erased one."""
+        pairs = [(row.people, row.sealed) for row in rows]
+        return await asyncio.to_thread(unsealed, self.vault, pairs)
+
+    async def _select_payment(self, original: Original) -> FoundPayment | None:
+        """Select one of the payments with a UETR.
+
+        A customer payment, its cover and its return share a UETR, so the original message name
+        selects one. If there is no name, or the named payment is settled by a cover, a payment that
+        was not rejected is preferred.
+        """
+        uetr, name = original.ids.uetr or "", (original.message_name or "")[:8]
+        payments = await self._latest_attempts(uetr)
+        named_id, return_id = payment_id(name, uetr), payment_id("pacs.004", uetr)
+        if named_id in payments and payments[named_id].verdict.reason != COVERED:
+            return payments[named_id]
+        others = [
+            payment
+            for first_id, payment in payments.items()
+            if not name or return_id not in (named_id, first_id)
+        ]
+        return min(others, key=lambda payment: payment.verdict.status == REJECTED, default=None)
+
+    async def _latest_attempts(self, uetr: str) -> dict[bytes, FoundPayment]:
+        """Return the latest attempt of each payment with a UETR, by its first attempt's id."""
+        rows = await self.database.read(store.found, ids_for_uetr(uetr))
+        rows = {key: row for key, row in rows.items() if row.state is not State.CHECKED}
+        latest: dict[bytes, FoundPayment] = {}
+        ids = [payment_id(name, uetr) for name in MESSAGE_TYPES]
+        while ids:
+            used = await self.before.among([id_ for id_ in ids if id_ not in rows])
+            next_ids = []
+            for id_ in ids:
+                verdict = await self._stored_status(rows[id_]) if id_ in rows else None
+                verdict = used[id_].verdict if id_ in used else verdict
+                if verdict is not None:
+                    latest[attempt_id(id_, 1)] = FoundPayment(id_, verdict, rows.get(id_))
+                next_id = next_attempt_id(id_)
+                if next_id and (next_id in rows or (verdict and verdict.allows_later_attempt)):
+                    next_ids.append(next_id)
+            ids = next_ids
+        return latest
+
+    async def _stored_status(self, row: store.Row) -> Verdict:
+        """Return a stored payment's final response, or else its status on the ledger."""
+        responses = (await self.answers.of([row.number])).get(row.number, ())
+        status = next(filter(None, (status_in(content) for _, content in responses)), None)
+        if status is None or status.status == OPEN:
+            return await self.current_status(row)
+        if status.status == SETTLED:  # the ledger also has its entry and its settlement time
+            earlier = (await self.before.among([row.key])).get(row.key)
+            if earlier is not None and earlier.verdict.status == SETTLED:
+                return earlier.verdict
+        return Verdict(*status)
+
+    async def _has_unassigned_message(self, first_id: bytes) -> bool:
+        """Return whether an unanswered message may become another attempt of this payment."""
+        keys = await self.database.read(store.open_keys, PAYMENT_CONTENT_TYPES)
+        keys = [key for key in keys if key == first_id or parse_uetr_id(key) is None]
+        rows = await self.database.read(store.found, keys)
+        return any(
+            message is not None and is_payment_message(message) and key_of(message) == first_id
+            for message in await self.decrypt_messages(list(rows.values()))
+        )

@@ -1,0 +1,281 @@
+"""Value dates under a calendar, and later attempts of a payment that has missed its date."""
+
+import asyncio
+import itertools
+import shutil
+import uuid
+from collections.abc import Callable, Iterator
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+
+import pytest
+
+from localnet.gateway import LocalHub
+from localnet.network import LocalNetwork
+from tallystick.common.clock import unix_ms
+from tallystick.network.iso20022.status_writer import status_in
+from tallystick.network.proofs.uetr_ids import ATTEMPTS_MAX, payment_id
+from tallystick.network.wire.genesis import Parameters
+from tallystick.network.wire.transactions.queues import BusinessDay, date_number
+from tallystick.services.iso import store
+from tallystick.services.iso.payment_lookup import settled, use_of_id
+from tallystick.services.iso.refusal_markers import Refusals
+from tallystick.testing import RunningNetwork, running_network
+from tallystick.wallet.errors import RefundTooLarge
+from tests.e2e.gateway import message, received, running
+from tests.e2e.test_gateway_netting import token_file
+from tests.unit.network.iso20022.samples import DAY
+
+pytestmark = pytest.mark.slow
+
+CUSTOMER, BANK, RETURN = "pacs.008.001.08", "pacs.009.001.08", "pacs.004.001.09"
+RECALL, STATUS = "camt.056.001.08", "pacs.028.001.03"
+HOUR_MS = 3_600_000
+TODAY = datetime.now(UTC).date()
+
+
+def business_day(offset: int, opens_h: float, cutoff_h: float, closes_h: float) -> BusinessDay:
+    """Return the business day `offset` days from today. Its times are hours from now."""
+    hours = opens_h, cutoff_h, cutoff_h, closes_h
+    instants = (unix_ms() + int(hour * HOUR_MS) for hour in hours)
+    return BusinessDay(date_number(TODAY + timedelta(days=offset)), *instants)
+
+
+def dated(uetr: str, offset: int, name: str = CUSTOMER, currency: str = "EUR") -> str:
+    text = message(uetr, name).replace(DAY, str(TODAY + timedelta(days=offset)))
+    return text.replace("EUR", currency)
+
+
+def about(uetr: str, name: str, payment: str = CUSTOMER) -> str:
+    """Return a new status request or recall for a payment."""
+    return message(uetr, name).replace(CUSTOMER, payment).replace("M-1", uuid.uuid4().hex)
+
+
+@pytest.fixture(scope="module")
+def net(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
+    """A network on which today is open in euros, and past its cut-offs in dollars."""
+    folder = tmp_path_factory.mktemp("attempts") / "network"
+    parameters = Parameters(window_ms=1_000, idle_block_ms=500)
+    with running_network(folder, members=1, parameters=parameters) as network:
+        network.start_books()
+        network.raise_to_latest_level()
+        for bank, currency in (("bank-a", "EUR"), ("bank-a", "USD"), ("bank-b", "EUR")):
+            network.fund(network.account(bank), "100.00", currency)
+        with network.blocking_wallet("central-bank") as issuer:
+            for currency, cutoff_h in (("EUR", 2), ("USD", -1)):
+                days = [business_day(0, -2, cutoff_h, 3), business_day(1, 4, 5, 6)]
+                assert issuer.set_calendar(issuer.plan_calendar(currency, days))
+        LocalHub(LocalNetwork(network.folder), "bank-a", passes=False).make()
+        yield network
+
+
+@pytest.fixture
+def new_office(net: RunningNetwork, tmp_path: Path) -> Callable[..., Path]:
+    """Return a function that restores a gateway's folder, by default from an empty backup."""
+    numbers = itertools.count()
+
+    def restore(backup: Path = net.folder / "hubs" / "bank-a") -> Path:
+        return Path(shutil.copytree(backup, tmp_path / f"office-{next(numbers)}"))
+
+    return restore
+
+
+@pytest.fixture
+def uetr() -> str:
+    return str(uuid.uuid4())
+
+
+async def wait_until_indexed(hub, id_: bytes) -> None:
+    books = hub.hub.pending.books
+    async with asyncio.timeout(60):
+        while not await books.ask(settled, [id_]):
+            await asyncio.sleep(0.1)
+
+
+@pytest.mark.parametrize("name", [CUSTOMER, BANK])
+async def test_later_date_settles_once_whichever_backup_is_restored(net, new_office, uetr, name):
+    first, second, before = dated(uetr, -1, name), dated(uetr, 0, name), await received(net)
+    office = new_office()
+    async with running(office) as hub:
+        assert await hub.answers(first) == ["RJCT TM01"]
+    between_attempts = new_office(office)
+    async with running(office) as hub:
+        assert await hub.answers(second) == ["ACSC"]
+        await hub.take(second.replace("M-1", "M-2"))
+        assert await hub.work() == []  # it is a duplicate, not a new message
+        assert await hub.answers(dated(uetr, 1, name)) == ["RJCT AM05"]
+    for restored in (between_attempts, new_office()):
+        async with running(restored, allow_past_dates=True) as hub:
+            assert await hub.answers(about(uetr, STATUS, name)) == ["ACSC"]
+            assert "<ClrSysRef>" in hub.said[0]
+            assert await hub.answers(second) == ["ACSC"]
+    async with running(new_office(), allow_past_dates=True) as hub:
+        assert await hub.answers(first) == ["RJCT TM01"]
+    assert await received(net) == before + 1_00
+
+
+async def test_rejected_message_is_not_the_next_attempt_after_a_restore(net, new_office, uetr):
+    before = await received(net)
+    async with running(new_office()) as hub:
+        assert await hub.answers(dated(uetr, -1)) == ["RJCT TM01"]
+    async with running(new_office(), allow_past_dates=True) as hub:
+        assert await hub.answers(dated(uetr, -1)) == ["RJCT TM01"]
+        assert await hub.answers(dated(uetr, -1).replace(">1.00<", ">2.00<")) == ["RJCT AM05"]
+        assert "may have settled" not in hub.said[0]
+    assert await received(net) == before
+    async with running(new_office()) as hub:
+        assert await hub.answers(dated(uetr, 0).replace(">1.00<", ">2.00<")) == ["ACSC"]
+    assert await received(net) == before + 2_00
+
+
+async def test_two_restored_gateways_pay_a_later_attempt_once(net, new_office, uetr):
+    before = await received(net)
+    async with running(new_office()) as hub, running(new_office()) as other:
+        assert await hub.answers(dated(uetr, -1)) == ["RJCT TM01"]
+        answers = await asyncio.gather(hub.answers(dated(uetr, 0)), other.answers(dated(uetr, 0)))
+        assert answers == [["ACSC"], ["ACSC"]]
+    assert await received(net) == before + 1_00
+
+
+async def test_later_date_is_no_attempt_unless_the_date_was_missed(net, new_office, uetr):
+    before = await received(net)
+    async with running(new_office()) as hub:
+        assert await hub.answers(dated(uetr, -2).replace("BANKFRPP", "NOBKFRPP")) == ["RJCT RC04"]
+        assert await hub.answers(dated(uetr, 0)) == ["RJCT AM05"]
+    paid = str(uuid.uuid4())
+    async with running(new_office(), allow_past_dates=True) as hub:
+        assert await hub.answers(dated(paid, -1)) == ["ACSC"]
+        assert await hub.answers(dated(paid, 0)) == ["RJCT AM05"]
+    async with running(new_office()) as hub:
+        assert await hub.answers(dated(paid, 0)) == ["ACSC"]
+    assert await received(net) == before + 1_00
+
+
+async def test_missed_date_is_reported_only_after_it_is_recorded(
+    net, new_office, uetr, monkeypatch
+):
+    async def record_nothing(self, dates):
+        return {}
+
+    async with running(new_office()) as hub:
+        with monkeypatch.context() as patch:
+            patch.setattr(Refusals, "record_missed_dates", record_nothing)
+            assert await hub.answers(dated(uetr, -1), dated(uetr, 0)) == ["PDNG", "PDNG"]
+        assert await hub.work() == ["ACSC", "RJCT TM01"]
+
+
+async def test_status_request_does_not_report_tm01_for_a_later_attempt(net, new_office, uetr):
+    reference = f"<OrgnlTxRef><IntrBkSttlmDt>{TODAY}</IntrBkSttlmDt></OrgnlTxRef></TxInf>"
+    async with running(new_office()) as hub:
+        assert await hub.answers(dated(uetr, -1)) == ["RJCT TM01"]
+        assert await hub.answers(about(uetr, STATUS)) == ["RJCT TM01"]
+        assert await hub.answers(about(uetr, STATUS).replace("</TxInf>", reference)) == ["PDNG"]
+        assert await hub.answers(dated(uetr, 0), about(uetr, STATUS)) == ["ACSC", "PDNG"]
+        assert await hub.answers(about(uetr, STATUS)) == ["ACSC"]
+        assert "<ClrSysRef>" in hub.said[0]
+        assert "<FctvIntrBkSttlmDt>" in hub.said[0]
+
+
+async def test_recall_between_attempts_prevents_the_next(net, new_office, uetr):
+    before = await received(net)
+    async with running(new_office()) as hub:
+        assert await hub.answers(dated(uetr, -1)) == ["RJCT TM01"]
+        assert await hub.answers(dated(uetr, 0), about(uetr, RECALL)) == ["CNCL", "RJCT DS02"]
+    async with running(new_office()) as hub:
+        assert await hub.answers(dated(uetr, 0)) == ["RJCT DS02"]
+    assert await received(net) == before
+
+
+async def test_recall_of_a_settled_later_attempt_is_not_confirmed(net, new_office, uetr):
+    async with running(new_office()) as hub:
+        assert await hub.answers(dated(uetr, -1), dated(uetr, 0)) == ["ACSC", "RJCT TM01"]
+    async with running(new_office()) as hub:
+        assert await hub.answers(about(uetr, RECALL)) == ["RJCR NARR"]
+
+
+async def test_next_business_date_waits_after_the_ledger_rejects_today(net, new_office, uetr):
+    async with running(new_office()) as hub:
+        assert await hub.answers(dated(uetr, 0, currency="USD")) == ["RJCT TM01"]
+        assert "cut-off" in hub.said[0]
+    async with running(new_office()) as hub:
+        assert await hub.answers(dated(uetr, 1, currency="USD")) == ["PDNG"]
+        assert "earliest settlement time" in hub.said[0]
+    async with running(new_office()) as hub:
+        assert await hub.answers(about(uetr, RECALL)) == ["CNCL"]
+        assert await hub.answers(dated(uetr, 1, currency="USD")) == ["RJCT DS02"]
+
+
+async def test_attempts_are_limited(net, new_office, uetr):
+    async with running(new_office()) as hub:
+        for offset in range(-ATTEMPTS_MAX, 0):
+            assert await hub.answers(dated(uetr, offset)) == ["RJCT TM01"]
+        assert await hub.answers(dated(uetr, 0)) == ["RJCT AM05"]
+
+
+async def test_later_attempt_of_a_return_counts_against_refunds(net, new_office, uetr):
+    paid_id, books = payment_id(CUSTOMER, uetr, 2), net.folder / "books" / "books.toml"
+    async with net.wallet("bank-a") as bank, net.wallet("bank-b") as payer:
+        assert await payer.pay(bank.account, "1.00", "EUR", id=paid_id)
+        async with running(new_office(), books=books) as hub:
+            await wait_until_indexed(hub, paid_id)
+            (payment,) = await bank.history(limit=1)
+            assert await hub.answers(dated(uetr, -1, RETURN)) == ["RJCT TM01"]
+            assert await hub.answers(dated(uetr, 0, RETURN)) == ["ACSC"]
+            return_id = payment_id(RETURN, uetr, 2)
+            await wait_until_indexed(hub, return_id)
+            use = await hub.hub.pending.books.ask(use_of_id, bank.account, return_id)
+            outcome = await bank.resolve(bank.account, return_id)
+            assert use.time_ms == outcome.receipt.block.header.time_ms
+        with pytest.raises(RefundTooLarge):
+            await bank.refund(payment, "1.00")
+        assert int((await bank.books.returned(bank.account, payment.place)).settled_minor) == 1_00
+
+
+async def test_pending_payment_gets_one_warning_at_its_till_time(net, new_office, uetr):
+    till = f"{datetime.now(UTC) + timedelta(minutes=5):%H:%M:%S}Z"
+    times = f"</IntrBkSttlmDt><SttlmTmReq><TillTm>{till}</TillTm></SttlmTmReq>"
+    unfunded = dated(uetr, 0).replace(">1.00<", ">900.00<").replace("</IntrBkSttlmDt>", times)
+    async with running(new_office()) as hub:
+        assert await hub.answers(unfunded) == ["PDNG"]
+        assert await hub.work() == ["PDNG"]
+        assert f"TillTm {till}" in hub.said[0]
+        assert await hub.work() == []
+        assert await hub.answers(about(uetr, RECALL)) == ["CNCL", "RJCT DS02"]
+
+
+async def test_settlement_account_queues_at_level_7_without_knowing_its_role(net, new_office):
+    account = await asyncio.to_thread(net.open_account, "bank-a", net.signer("bank-a"), 3)
+    office, other = new_office(), new_office()
+    token = await asyncio.to_thread(token_file, net, other, "--scope=submit")
+    async with (
+        net.wallet("bank-a") as bank,
+        running(office, account=account.hex()) as stale,
+        running(other, account=account.hex(), token=token) as narrow,
+    ):
+        assert await stale.answers(dated(str(uuid.uuid4()), 0)) == ["RJCT AM04"]
+        assert await bank.assign_bank_role("settlement-account", account)
+        for hub in (stale, narrow):
+            assert await hub.answers(dated(str(uuid.uuid4()), 0)) == ["PDNG"]
+
+
+async def test_plain_payment_outside_the_business_day_has_missed_its_date(net, new_office, uetr):
+    async with net.wallet("bank-a") as bank:
+        outcome = await bank.pay(net.account("bank-b"), "1.00", "USD", id=payment_id(BANK, uetr))
+        assert outcome.reason.code == "NOT_PERMITTED"
+    async with running(new_office()) as hub:
+        assert await hub.answers(dated(uetr, 0, BANK, "USD")) == ["RJCT TM01"]
+
+
+async def test_payment_for_a_new_holiday_is_revoked_and_can_be_sent_again(net, new_office, uetr):
+    """This test runs last, because it changes the calendar."""
+    async with running(new_office()) as hub, net.wallet("central-bank") as issuer:
+        assert await hub.answers(dated(uetr, 1)) == ["PDNG"]
+        assert await hub.work() == []
+        plan = await issuer.plan_calendar("EUR", [business_day(2, 28, 29, 30)])
+        assert await issuer.set_calendar(plan)
+        assert await hub.work() == ["RJCT TM01"]
+        assert "no longer a business day" in status_in(hub.said[0].encode()).text
+        assert not await hub.database.read(store.due, unix_ms() + HOUR_MS, 1)
+    async with running(new_office()) as hub:
+        assert await hub.answers(about(uetr, STATUS)) == ["RJCT TM01"]
+        assert await hub.answers(dated(uetr, 2)) == ["PDNG"]
