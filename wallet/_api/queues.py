@@ -10,7 +10,7 @@ The ledger decides when a payment settles, and who may manage a queue.
 from collections.abc import Callable
 from datetime import datetime, timedelta
 from decimal import Decimal
-from typing import Final, TypeAlias
+from typing import TypeAlias
 
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.ids import AccountId, BodyId, PaymentId, TxDigest
@@ -24,16 +24,13 @@ from tallystick.wallet.core import instruction_builder, queue_builder
 from tallystick.wallet.core.instruction_builder import PendingKey, deadline_ms, pending_key_of
 from tallystick.wallet.core.outcomes import Interim, Outcome, Reference, instruction_in
 from tallystick.wallet.core.payment_queue import PaymentQueue, QueuedPayment, queue_in
-from tallystick.wallet.core.queue_builder import LEVEL, PriorityName, priority_of
+from tallystick.wallet.core.queue_builder import LEVEL, QUEUED_FOR_MS, PriorityName, priority_of
 from tallystick.wallet.core.signed_transaction import Signed
 from tallystick.wallet.errors import NotSent
 from tallystick.wallet.submission.retry import Wait
 
 Queued: TypeAlias = QueuedPayment | Interim | Reference | PaymentId | str
 """Identifies a queued payment. An id alone names a payment of the wallet's own account."""
-
-QUEUED_FOR_MS: Final = 86_400_000
-"""How long a payment without a latest time can stay queued after it becomes due."""
 
 
 class QueuesMixin(CalendarsMixin):
