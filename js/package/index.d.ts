@@ -2,7 +2,7 @@
 export interface Outcome {
   status: "SETTLED" | "REJECTED" | "EXPIRED";
   final: true;
-  /** Whether the payees received the money. */
+  /** Whether the payees received the money. Testing it narrows `Outcome | Interim` to `Outcome`. */
   paid: boolean;
   /** Whether the payer's funds are reserved. Never after a final outcome. */
   reserved: false;
@@ -33,9 +33,6 @@ export interface Outcome {
   receipt: string;
 }
 
-/** An `Outcome` whose `status` narrows when you test `paid`. */
-export type FinalOutcome = Outcome & ({ paid: true; status: "SETTLED"; reason: null } | { paid: false });
-
 /**
  * A payment that is ordered and may still settle. The payee has nothing yet. An authorization is
  * HELD with the reason AWAITING_CAPTURE.
@@ -44,7 +41,7 @@ export interface Interim extends Omit<Outcome, "status" | "final" | "paid" | "re
   status: "HELD" | "QUEUED";
   final: false;
   paid: false;
-  /** True if the status is HELD. A queued payment reserves nothing. */
+  /** True if the status is HELD. Testing it narrows `Outcome | Interim` to `Interim`. */
   reserved: boolean;
 }
 
@@ -87,21 +84,21 @@ export interface PaymentRequest {
 
 export class Network {
   readonly account: string;
-  pay(payee: string, amount: string, asset: string, options: HoldOptions & { validForMs?: number }): Promise<FinalOutcome | Interim>;
+  pay(payee: string, amount: string, asset: string, options: HoldOptions & { validForMs?: number }): Promise<Outcome | Interim>;
   /** `id` is the idempotency key. A string in place of the options is the id. */
-  pay(payee: string, amount: string, asset: string, options?: string | { id?: string | null; validForMs?: number }): Promise<FinalOutcome>;
+  pay(payee: string, amount: string, asset: string, options?: string | { id?: string | null; validForMs?: number }): Promise<Outcome>;
   /**
    * A request for manual capture requires `mayWait`, and is an `Interim` until it is captured. After
    * a void or a cancellation, the call returns that rejection unless you pass `again`.
    */
-  payRequest(text: string, amount: string | null, options: HoldOptions & { again?: boolean }): Promise<FinalOutcome | Interim>;
-  payRequest(text: string, amount?: string | null, options?: string | { id?: string | null; again?: boolean }): Promise<FinalOutcome>;
+  payRequest(text: string, amount: string | null, options: HoldOptions & { again?: boolean }): Promise<Outcome | Interim>;
+  payRequest(text: string, amount?: string | null, options?: string | { id?: string | null; again?: boolean }): Promise<Outcome>;
   /** The current outcome of a payment, named by an earlier outcome or by its id; null if the id is unused. */
-  outcomeOf(payment: Outcome | Interim | string): Promise<FinalOutcome | Interim | null>;
+  outcomeOf(payment: Outcome | Interim | string): Promise<Outcome | Interim | null>;
   /** Waits for the final outcome. Throws `OutcomeUnknown` after `timeoutMs`. */
-  waitForOutcome(payment: Outcome | Interim | string, options?: { timeoutMs?: number }): Promise<FinalOutcome>;
+  waitForOutcome(payment: Outcome | Interim | string, options?: { timeoutMs?: number }): Promise<Outcome>;
   /** Cancels a held payment and returns its final outcome, which is SETTLED if it was released first. */
-  cancel(payment: Outcome | Interim | string): Promise<FinalOutcome>;
+  cancel(payment: Outcome | Interim | string): Promise<Outcome>;
   /**
    * Verifies a request against the current keys of the payee's bank. Show the result before paying.
    */
@@ -148,8 +145,8 @@ export function open(options: {
   account?: string | null;
 }): Promise<Network>;
 
-/** What a proof shows. Testing `paid` or `reserved` narrows the other fields. */
-export type Verdict = {
+/** Verifies a receipt, a non-inclusion proof or a state record offline. */
+export function verdictOf(proof: Uint8Array, genesis: Uint8Array): {
   /** The proof verifies and its result is final. A rejected payment is ok; a held one is not. */
   ok: boolean;
   /** The proof verifies. */
@@ -164,11 +161,4 @@ export type Verdict = {
   reason?: string | null;
   refused?: object;
   checks?: object[];
-} & (
-  | { paid: true; reserved: false; ok: true; genuine: true; status: "SETTLED" }
-  | { paid: false; reserved: true; ok: false; genuine: true; status: "HELD" }
-  | { paid: false; reserved: false }
-);
-
-/** Verifies a receipt, a non-inclusion proof or a state record offline. */
-export function verdictOf(proof: Uint8Array, genesis: Uint8Array): Verdict;
+};

@@ -11,7 +11,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from decimal import Decimal
 from numbers import Number
-from typing import Final, TypeAlias
+from typing import Final, Literal, TypeAlias
 
 from tallystick.network.proofs.hex_repr import readable
 from tallystick.network.wire import money
@@ -20,8 +20,18 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.text_checks import has_recent_unicode, is_printable, plain, trimmed
-from tallystick.network.wire.transactions import Instruction, Leg, MovesMoney, Seize, Transaction
+from tallystick.network.wire.transactions import (
+    Decide,
+    Instruction,
+    Leg,
+    MovesMoney,
+    Resolve,
+    Ruling,
+    Seize,
+    Transaction,
+)
 from tallystick.network.wire.transactions.codec import decode, later_kind
+from tallystick.network.wire.transactions.instructions import ResolveAction
 
 _UETR = re.compile("H{8}-H{4}-4H{3}-[89abAB]H{3}-H{12}".replace("H", "[0-9a-fA-F]"))
 _UETR_PAD: Final = bytes(16)
@@ -32,6 +42,33 @@ _REFERENCE_TAG: Final = Tag(b"tallystick/payment-reference")
 
 Account: TypeAlias = bytes | str
 """An account id, as 20 bytes or 40 hex digits."""
+
+Action: TypeAlias = Literal["capture", "void", "release", "deny", "cancel"]
+"""What a transaction does to a pending payment. Its receipt proves no payment, because the pending
+payment gets a separate receipt.
+"""
+
+ACTION_RESULTS: Final[Mapping[Action, str]] = {
+    "capture": "capture recorded",
+    "void": "voided",
+    "release": "release recorded",
+    "deny": "denied",
+    "cancel": "cancelled",
+}
+"""The words that replace "settled" in messages about a successful action."""
+
+_RESOLVE_ACTIONS: Final[Mapping[int, Action]] = {
+    ResolveAction.CAPTURE: "capture",
+    ResolveAction.VOID: "void",
+    ResolveAction.RELEASE: "release",
+    ResolveAction.DENY: "deny",
+    ResolveAction.CANCEL: "cancel",
+}
+_RULINGS: Final[Mapping[int, Action]] = {
+    Ruling.LET_GO: "release",
+    Ruling.DENY: "deny",
+    Ruling.CANCEL: "cancel",
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -153,6 +190,14 @@ def payment_of(
     """
     known = later_kind(raw) is None
     return payment_in(decode(raw), exponents, moved_minor) if known else None
+
+
+def decode_action(raw: bytes) -> Action | None:
+    """Return what a verified transaction does to a pending payment, or None for any other type."""
+    transaction = decode(raw) if raw and later_kind(raw) is None else None
+    if isinstance(transaction, Resolve):
+        return _RESOLVE_ACTIONS.get(transaction.action)
+    return _RULINGS.get(transaction.verdict) if isinstance(transaction, Decide) else None
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,8 +8,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Final, TypeAlias, TypeVar
 
-from tallystick.network.proofs.actions import ACTION_RESULTS, Action
-from tallystick.network.proofs.payment_details import Payment, PaymentFields
+from tallystick.network.proofs.payment_details import ACTION_RESULTS, Action, Payment, PaymentFields
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.codec import Codec
 from tallystick.network.wire.errors import Refused

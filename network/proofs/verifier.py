@@ -18,7 +18,6 @@ from hashlib import sha256
 from itertools import pairwise
 from typing import Final, TypeVar
 
-from tallystick.network.proofs.actions import decode_action
 from tallystick.network.proofs.merkle import leaf_hash, root_of_path, verify_inclusion
 from tallystick.network.proofs.outcome_checks import (
     UNAUTHORISED,
@@ -31,6 +30,7 @@ from tallystick.network.proofs.payment_details import (
     Account,
     ExpectedPayment,
     closest_leg,
+    decode_action,
     differences,
     sides_of,
 )

@@ -110,11 +110,11 @@ def authorizations(actors: Actors) -> Scenario:
 
 
 def voided_requests(actors: Actors) -> Scenario:
-    for is_paid_anew in (False, True):
+    for is_paid_again in (False, True):
         request = actors.request("30.00", capture="manual")
         yield (first := Call("alice", "pay_request", request, expect="AWAITING_CAPTURE"))
         yield Call("shop", "void", request)
-        if is_paid_anew:
+        if is_paid_again:
             first.successor = Call("alice", "pay_request", request, again=True, expect=first.expect)
             yield first.successor
             yield Call("shop", "capture", request, "10.00")

@@ -95,7 +95,7 @@ def test_manual_capture_and_splits_are_paid_once(app: Path) -> None:
             pay = "payRequest", withdrawn, None, WAITS
             assert calls(pay)[0]["reserved"]
             assert shop.void(python.pay_request(withdrawn))
-            retry, anew, latest = calls(pay, (*pay[:3], WAITS | {"again": True}), pay)
+            retry, second, latest = calls(pay, (*pay[:3], WAITS | {"again": True}), pay)
             assert (retry["reason"], retry["reserved"], retry["before"]) == ("VOIDED", False, True)
-            assert (anew["reserved"], anew["before"]) == (True, False)
-            assert (latest["place"], latest["before"]) == (anew["place"], True)
+            assert (second["reserved"], second["before"]) == (True, False)
+            assert (latest["place"], latest["before"]) == (second["place"], True)

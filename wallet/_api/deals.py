@@ -141,14 +141,14 @@ class DealsMixin(InstructionsMixin):
         terms = await self._deal_from(deal)
         self.used_ids.expire_cached_height()
         attempts = await self._attempts(terms, timeout_s, complete=True)
-        last, id_ = _last_of(attempts), None
+        last, id_ = _last_attempt(attempts), None
         if not again:
             own_id = cancellation_id(terms, self.terms)
             earlier = await self.used_ids.outcome_ever(self.account, own_id, timeout_s)
             if isinstance(earlier, Proven):
                 return before(earlier)
             same = self._with_same_terms(terms, attempts)
-            last = _last_of([side for side in same if _is_cancelled(side)] or attempts)
+            last = _last_attempt([side for side in same if _is_cancelled(side)] or attempts)
             if not (_is_cancelled(last) or (isinstance(last, Interim) and last in same)):
                 # No cancelled side will have these terms, so only this id reveals a retry.
                 id_ = own_id
@@ -183,7 +183,7 @@ class DealsMixin(InstructionsMixin):
             Unreachable: Too few servers responded, or none has the account's history.
         """
         terms = await self._deal_from(deal)
-        own = _last_of(await self._attempts(terms, timeout_s, complete=True))
+        own = _last_attempt(await self._attempts(terms, timeout_s, complete=True))
         if isinstance(own, Settled | Interim):
             # An interim receipt does not show how late it is, so only the ledger reports expiry.
             return status_of(terms, own, None, 0, self.terms)
@@ -194,7 +194,7 @@ class DealsMixin(InstructionsMixin):
             if {signed.account, signed.counterparty} == set(terms.payers)
         }
         # Another process may have committed since the first lookup.
-        own = _last_of(await self._attempts(terms, timeout_s, complete=True))
+        own = _last_attempt(await self._attempts(terms, timeout_s, complete=True))
         own = sides.pop(self.account, own)
         _check_explained(own)
         return status_of(terms, own, next(iter(sides.values()), None), found.time_ms, self.terms)
@@ -250,7 +250,7 @@ class DealsMixin(InstructionsMixin):
             id_ = attempt_id(deal, number)
             found = await self.used_ids.outcome_ever(self.account, id_, timeout_s)
             if isinstance(found, NoOutcome):
-                if complete and not (found.ever or self._is_recent(_last_of(attempts))):
+                if complete and not (found.ever or self._is_recent(_last_attempt(attempts))):
                     message = "No reachable server can tell whether this deal was committed"
                     raise Unreachable(message, hint=HISTORY_UNAVAILABLE_HINT)
                 break
@@ -280,7 +280,7 @@ class DealsMixin(InstructionsMixin):
 
         Raises `NotSent` if other terms are pending or have settled, unless these terms had ended.
         """
-        same, last = self._with_same_terms(deal, attempts), _last_of(attempts)
+        same, last = self._with_same_terms(deal, attempts), _last_attempt(attempts)
         is_late = deal.settle_by_ms <= now_ms
         if is_late:
             _check_explained(last)
@@ -330,7 +330,7 @@ class DealsMixin(InstructionsMixin):
         return outcome
 
 
-def _last_of(attempts: Sequence[ReceiptOutcome]) -> ReceiptOutcome | None:
+def _last_attempt(attempts: Sequence[ReceiptOutcome]) -> ReceiptOutcome | None:
     return attempts[-1] if attempts else None
 
 

@@ -309,7 +309,7 @@ class PaymentRequestsMixin(AuthorizationsMixin):
                 lasts beyond the payment request's expiry.
             review_until: Allow a hold for manual review until this time, as in `pay`.
             again: Pay even though an earlier payment was voided or cancelled. Pass it only when the
-                customer decides to pay anew, and not in an automatic retry.
+                customer decides to pay again, and not in an automatic retry.
 
         Returns:
             The outcome, as for `pay`. `Settled.settled_before` is True if an earlier call paid the

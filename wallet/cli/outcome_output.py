@@ -5,10 +5,10 @@ from typing import Any, Final
 
 import typer
 
-from tallystick.network.proofs.actions import ACTION_RESULTS
 from tallystick.network.proofs.aml_findings import DECISIONS, FIRST_CONTROL_RULE
 from tallystick.network.proofs.governance_records import SCORE_MAX
 from tallystick.network.proofs.outcome_checks import moved_in
+from tallystick.network.proofs.payment_details import ACTION_RESULTS
 from tallystick.network.proofs.receipts import Receipt, Receipt2
 from tallystick.network.wire.transactions import (
     Change,

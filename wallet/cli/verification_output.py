@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Any
 
 import typer
 
-from tallystick.network.proofs.actions import ACTION_RESULTS
+from tallystick.network.proofs.payment_details import ACTION_RESULTS
 from tallystick.wallet.cli.outcome_output import outcome_document, payment_document, show_details
 from tallystick.wallet.cli.output import escape_controls, show_json
 

@@ -13,13 +13,15 @@ from dataclasses import dataclass, field, replace
 from typing import Final, Literal, TypeAlias, TypeGuard, TypeVar
 
 from tallystick.network.proofs import aml_findings as findings
-from tallystick.network.proofs.actions import ACTION_RESULTS, Action, decode_action
 from tallystick.network.proofs.hex_repr import readable
 from tallystick.network.proofs.non_inclusion import Absence
 from tallystick.network.proofs.outcome_checks import moved_in
 from tallystick.network.proofs.payment_details import (
+    ACTION_RESULTS,
+    Action,
     Payment,
     PaymentFields,
+    decode_action,
     legs_in,
     payment_of,
     sides_of,

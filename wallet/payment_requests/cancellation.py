@@ -24,7 +24,7 @@ _NOTE: Final = b"request cancelled".ljust(32, b"\0")
 async def find_cancellation(
     wallet: PayingWallet, request: PaymentRequest, timeout_s: float | None
 ) -> Receipt | None:
-    """Return the verified receipt of a request's cancellation, or None if there is none."""
+    """Return the verified receipt of a request's cancellation, or None if not cancelled."""
     outcome = await wallet.used_ids.outcome_ever(request.payee, _marker_id(request), timeout_s)
     return outcome.receipt if isinstance(outcome, Proven) else None
 

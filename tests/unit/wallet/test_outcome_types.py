@@ -49,17 +49,16 @@ import { verdictOf, type Interim, type Network, type Outcome } from "./index.js"
 
 export async function pay(network: Network): Promise<Outcome | Interim> {
   const outcome = await network.pay("payee", "1.00", "USD", { mayWait: true });
-  // @ts-expect-error: the status is unknown without a test
-  outcome.status satisfies "SETTLED";
-  if (outcome.paid) outcome.status satisfies "SETTLED";
+  // @ts-expect-error: the outcome may be interim without a test
+  outcome satisfies Outcome;
+  if (outcome.paid) outcome satisfies Outcome;
   else if (outcome.reserved) outcome satisfies Interim;
   return outcome;
 }
 
-export function verify(proof: Uint8Array, genesis: Uint8Array): void {
-  const verdict = verdictOf(proof, genesis);
-  if (verdict.paid) verdict.status satisfies "SETTLED";
-  else if (verdict.reserved) verdict.status satisfies "HELD";
+export function verify(proof: Uint8Array, genesis: Uint8Array): boolean[] {
+  const { paid, reserved } = verdictOf(proof, genesis);
+  return [paid, reserved];
 }
 """
 
@@ -76,7 +75,7 @@ def test_mypy_narrows_outcomes(tmp_path: Path) -> None:
     check_types(sys.executable, "-m", "mypy", "--config-file=", *options, "-c", PYTHON_PROGRAM)
 
 
-def test_typescript_narrows_outcomes_and_verdicts(tmp_path: Path) -> None:
+def test_typescript_narrows_outcomes(tmp_path: Path) -> None:
     if (reason := verifier.missing()) is not None:
         pytest.skip(reason)
     try:
