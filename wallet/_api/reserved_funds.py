@@ -109,11 +109,11 @@ def _ledger_position(payment: Interim) -> tuple[int, int]:
     return payment.receipt.outcome.height, payment.receipt.outcome.index
 
 
-def _pending_key(payment: Interim) -> PendingKey:
-    signed = decode(payment.receipt.transaction) if isinstance(payment, Interim) else None
-    if isinstance(signed, Instruction):
-        return instruction_builder.pending_key_of(signed, payment.reference.digest)
-    if not isinstance(signed, Payment):
-        raise NotSent(RejectReason.NOT_PENDING, "the payment is not pending; nothing was sent")
-    digest = payment.reference.digest
-    return PendingKey(signed.account, signed.id, digest, signed.asset, signed.amount_minor)
+def _pending_key(payment: Outcome) -> PendingKey:
+    if isinstance(payment, Interim):
+        signed, digest = decode(payment.receipt.transaction), payment.reference.digest
+        if isinstance(signed, Instruction):
+            return instruction_builder.pending_key_of(signed, digest)
+        if isinstance(signed, Payment):
+            return PendingKey(signed.account, signed.id, digest, signed.asset, signed.amount_minor)
+    raise NotSent(RejectReason.NOT_PENDING, "the payment is not pending; nothing was sent")
