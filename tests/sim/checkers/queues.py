@@ -2,7 +2,9 @@
 
 - No payment overtakes an urgent or high payment of its debtor that is due.
 - A bank's payment is rejected for a cut-off if and only if it is late.
-- A business day has one last netting, and its close rejects only payments that were due.
+- From level 7, this holds for interbank payments of every kind, and also for the close.
+- A business day has one last netting, and its close rejects only payments that were due. From level
+  7, the netting can take several blocks, and the close leaves payments that preceded its day.
 - A payment that is funded and first in its queue does not wait indefinitely, and neither does one
   whose day has closed.
 """
@@ -13,6 +15,7 @@ from dataclasses import dataclass, field
 
 from msgspec.structs import replace
 
+from tallystick.network.proofs.postings import own_legs
 from tallystick.network.proofs.receipts import Cause, Outcome, Status
 from tallystick.network.wire.reason_codes import BY_NUMBER
 from tallystick.network.wire.transactions import (
@@ -21,10 +24,12 @@ from tallystick.network.wire.transactions import (
     Instruction,
     Leg,
     ManageQueue,
+    Payment,
     RaiseLevel,
     Resolve,
     SetCalendar,
     Transaction,
+    Transfer,
 )
 from tallystick.network.wire.transactions.queues import BusinessDay, QueueAction
 from tests.sim.checkers import hold
@@ -49,6 +54,7 @@ class Queued:
     """Orders the payments of one priority."""
     from_ms: int
     settle_by_ms: int
+    height: int = 0
     waited_ms: int = 0
     """For how long the ledger has been able to end the payment."""
 
@@ -69,8 +75,22 @@ class Queues:
     """Maps a bank's root account to its settlement account."""
     last_nettings: dict[tuple[str, int], int] = field(default_factory=dict)
     """Maps (asset, close) to the height of that day's last netting."""
+    in_force_from: dict[str, int] = field(default_factory=dict)
+    rejected_at: set[tuple[str, int]] = field(default_factory=set)
+    """Each (asset, close) that has begun to reject payments at level 7."""
+    shortened: dict[tuple[str, int], int] = field(default_factory=dict)
+    """Maps (asset, date) to the height at which level 7 last added or shortened the day."""
+    _height: int = 0
     _time_ms: int = 0
     _position: int = 0
+    _closing: set[str] = field(default_factory=set)
+    """The assets whose last netting had not ended before this block."""
+    _carrying: set[str] = field(default_factory=set)
+    """The assets that may be closing. No outcome shows when a payment moves to the next day."""
+
+    @property
+    def _is_binding(self) -> bool:
+        return self.controls.level >= 7
 
     def played(
         self, time_ms: int, outcomes: Sequence[tuple[Transaction, Outcome]], balances: Balances
@@ -79,7 +99,13 @@ class Queues:
         elapsed_ms, self._time_ms = min(BLOCK_MS_MAX, time_ms - self._time_ms), time_ms
         netted: list[Queued] = []
         funded = {each.digest for _, each in outcomes if each.cause == Cause.FUNDED}
+        left_over = list(filter(self._is_left_over, self.queued.values()))
+        self._closing = {entry.leg.asset for entry in left_over if not self._is_spared(entry)}
+        self._carrying = {entry.leg.asset for entry in left_over}
         for sent, outcome in outcomes:
+            self._height = outcome.height
+            if self._is_binding and isinstance(sent, Transfer | Payment | Instruction):
+                self._check_interbank(sent, outcome)
             if outcome.cause != Cause.TRANSACTION:
                 netted += self._leaves(outcome, funded)
             elif isinstance(sent, Instruction):
@@ -95,18 +121,82 @@ class Queues:
     def count(self, case: str) -> None:
         self.controls.seen[f"Queue: {case}"] += 1
 
+    def _is_banks_own(self, account: bytes) -> bool:
+        return account not in self.controls.banks or account in self.settlement_accounts.values()
+
+    def _interbank_legs(self, sent: Transaction) -> list[Leg]:
+        banks = self.controls.banks
+        return [
+            leg
+            for leg in own_legs(sent)
+            if self._is_banks_own(leg.debtor)
+            and banks.get(leg.debtor, leg.debtor) != banks.get(leg.creditor, leg.creditor)
+        ]
+
+    def _check_interbank(self, sent: Transfer | Payment | Instruction, outcome: Outcome) -> None:
+        """Check the first outcome of a payment that cannot be queued."""
+        if outcome.cause != Cause.TRANSACTION:
+            return
+        if isinstance(sent, Instruction) and sent.options & MAY_QUEUE:
+            return
+        legs, now_ms = self._interbank_legs(sent), self._time_ms
+        priority = max(1, 0 if isinstance(sent, Transfer) else sent.priority)
+        is_behind = any(
+            entry.priority >= priority for leg in legs for entry in self._due(leg, now_ms).values()
+        )
+        assets = {leg.asset for leg in legs}
+        is_late = any(map(self._is_after_interbank_cutoff, assets)) or any(
+            map(self._is_closed, assets)
+        )
+        if outcome.status in (Status.SETTLED, Status.HELD):
+            hold(not is_behind, "I10", "a payment overtook an urgent or high one")
+            hold(not is_late, "I10", "a payment was accepted after its cut-off")
+        elif _code(outcome) == "NOT_PERMITTED":
+            may_be_late = is_late or not self._carrying.isdisjoint(assets)
+            hold(may_be_late, "I10", "a payment was rejected before its cut-off")
+            self.count("plain payment rejected after the cut-off")
+        elif is_behind:
+            self.count("payment rejected behind the queue")
+
+    def _is_after_interbank_cutoff(self, asset: str) -> bool:
+        day = self._day_at(asset, self._time_ms)
+        return day is not None and day.interbank_cutoff_ms <= self._time_ms
+
+    def _is_closed(self, asset: str) -> bool:
+        is_between_days = self._is_in_force(asset) and not self._day_at(asset, self._time_ms)
+        return is_between_days or asset in self._closing
+
+    def _is_in_force(self, asset: str) -> bool:
+        days = self.days.get(asset)
+        return bool(days and self.in_force_from[asset] <= self._time_ms < days[-1].close_ms)
+
+    def _is_left_over(self, entry: Queued) -> bool:
+        return entry.from_ms < self._last_close_ms(entry.leg.asset)
+
+    def _is_spared(self, entry: Queued) -> bool:
+        """Return whether a payment was queued before the day that closed last was set."""
+        asset, close_ms = entry.leg.asset, self._last_close_ms(entry.leg.asset)
+        dates = [day.date for day in self.days.get(asset, ()) if day.close_ms == close_ms]
+        return any(entry.height <= self.shortened.get((asset, date), 0) for date in dates)
+
     def _enters(self, sent: Instruction, outcome: Outcome) -> None:
-        name, code = sent.account, _code(outcome)
-        is_banks = name not in self.controls.banks or name in self.settlement_accounts.values()
-        applies = is_banks and bool(sent.options & (MAY_QUEUE | FOR_CUSTOMER))
+        code = _code(outcome)
+        applies = self._is_banks_own(sent.account) and bool(
+            sent.options & (MAY_QUEUE | FOR_CUSTOMER)
+        )
         is_late = applies and self._is_late(sent)
+        if self._is_binding and not sent.options & MAY_QUEUE:
+            assets = {leg.asset for leg in self._interbank_legs(sent)}
+            is_late |= any(map(self._is_after_interbank_cutoff, assets))
         hold(is_late or code not in LATE, "I10", "a payment was rejected before its cut-off")
         if outcome.final and outcome.status != Status.SETTLED:
             return
         hold(not is_late, "I10", "a payment was accepted after its cut-off")
         self._position += 1
         from_ms = max(self._time_ms, sent.earliest_ms)
-        entry = Queued(sent.legs[0], sent.priority, self._position, from_ms, sent.settle_by_ms)
+        entry = Queued(
+            sent.legs[0], sent.priority, self._position, from_ms, sent.settle_by_ms, outcome.height
+        )
         if outcome.status == Status.QUEUED:
             hold(applies, "I10", "a customer's payment was queued")
             self.queued[outcome.digest] = entry
@@ -125,9 +215,21 @@ class Queues:
         close_ms = self._last_close_ms(asset)
         is_left_over = entry.from_ms < close_ms
         hold(is_left_over or outcome.cause != Cause.DAY_CLOSED, "I10", "a close rejected a payment of a later day")  # fmt: skip
+        is_spared = self._is_spared(entry)
+        hold(
+            not is_spared or outcome.cause != Cause.DAY_CLOSED,
+            "I10",
+            "a close rejected a payment that preceded its day",
+        )
+        if outcome.cause == Cause.DAY_CLOSED and self._is_binding:
+            self.rejected_at.add((asset, close_ms))
         if outcome.status != Status.SETTLED:
             return []
-        if is_left_over:
+        if is_left_over and self._is_binding:
+            is_over = (asset, close_ms) in self.rejected_at
+            hold(is_spared or not is_over, "I10", "a payment settled after its day's last netting")
+            self.count("settled in the last netting")
+        elif is_left_over:
             first = self.last_nettings.setdefault((asset, close_ms), outcome.height)
             hold(first == outcome.height, "I10", "a payment settled after its day's last netting")
             self.count("settled in the last netting")
@@ -151,7 +253,7 @@ class Queues:
 
     def _can_end(self, entry: Queued, balances: Balances) -> bool:
         leg, now_ms = entry.leg, self._time_ms
-        if entry.from_ms < self._last_close_ms(leg.asset):
+        if self._is_left_over(entry) and not self._is_spared(entry):
             return True
         days = self.days.get(leg.asset)
         if days and now_ms < days[-1].close_ms and self._day_at(leg.asset, now_ms) is None:
@@ -170,7 +272,9 @@ class Queues:
         elif isinstance(sent, SetCalendar):
             kept = [day for day in self.days.get(sent.asset, ()) if day.open_ms <= self._time_ms]
             new = [day for day in sent.days if day.close_ms > self._time_ms and day not in kept]
-            self.days[sent.asset] = kept + new
+            if new and not self._is_in_force(sent.asset):
+                self.in_force_from[sent.asset] = new[0].open_ms
+            self._set_days(sent.asset, kept + new)
         elif isinstance(sent, ExtendDay):
             self._extend(sent)
         elif isinstance(sent, ChangePolicy):
@@ -190,13 +294,22 @@ class Queues:
         self._position += 1
         entry.position = self._position * (-1 if sent.action == QueueAction.MOVE_TO_FRONT else 1)
 
+    def _set_days(self, asset: str, days: list[BusinessDay]) -> None:
+        previous = {day.date: day for day in self.days.get(asset, ())}
+        for day in days if self._is_binding else ():
+            old = previous.get(day.date)
+            if old is None or day.open_ms > old.open_ms or day.close_ms < old.close_ms:
+                self.shortened[asset, day.date] = self._height
+        self.days[asset] = days
+
     def _extend(self, sent: ExtendDay) -> None:
-        days = self.days[sent.asset]
+        days = list(self.days[sent.asset])
         at = max(at for at, day in enumerate(days) if day.date == sent.date)
         hold(self._time_ms < days[at].close_ms <= sent.close_ms, "I10", "a closed day was extended, or an open one shortened")  # fmt: skip
         instants = sent.customer_cutoff_ms, sent.interbank_cutoff_ms, sent.close_ms
         days[at] = BusinessDay(sent.date, days[at].open_ms, *instants)
         days[at + 1 :] = [replace(day, open_ms=max(day.open_ms, sent.close_ms)) for day in days[at + 1 :]]  # fmt: skip
+        self._set_days(sent.asset, days)
 
     def _is_late(self, sent: Instruction) -> bool:
         at_ms = max(self._time_ms, sent.earliest_ms)
