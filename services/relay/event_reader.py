@@ -135,20 +135,22 @@ def events_after(
     if pending := _pending_events(
         look, wanted, PositionSpan(after.position + 1, until), payments_max
     ):
-        events = sorted([*events, *pending], key=_cursor_of)
+        events = sorted([*events, *pending], key=_event_cursor)
     return EventBatch(events, place_at(until), time_ms, look.as_of)
 
 
 def _pending_events(
-    look: ReadSnapshot, wanted: EventFilter, span: PositionSpan, payments_max: int
+    snapshot: ReadSnapshot, selection: EventFilter, span: PositionSpan, payments_max: int
 ) -> Sequence[PendingEvent]:
     """Return the authorization and deal events in a span of at most `payments_max` payments."""
-    bank = look.tables.pending.parties.c.bank
-    is_party = true() if wanted.participant is None else bank == wanted.participant
-    return pending_events(look, is_party, wanted.kinds, span, payments_max * EVENT_NUMBER_MAX).lines
+    bank = snapshot.tables.pending.parties.c.bank
+    is_party = true() if selection.participant is None else bank == selection.participant
+    return pending_events(
+        snapshot, is_party, selection.kinds, span, payments_max * EVENT_NUMBER_MAX
+    ).lines
 
 
-def _cursor_of(event: Event | PendingEvent) -> Cursor:
+def _event_cursor(event: Event | PendingEvent) -> Cursor:
     if isinstance(event, PendingEvent):
         return event.cursor
     return Cursor(parse_place(event.entry.place), event.leg)

@@ -75,31 +75,31 @@ class StreamSubscription:
 
 
 def subscribed_events(
-    look: ReadSnapshot, about: StreamSubscription, after: Place, limit: int
+    snapshot: ReadSnapshot, about: StreamSubscription, after: Place, limit: int
 ) -> Page[Line | PendingEvent]:
     """Return the next page of a subscription's events of all its kinds, in ledger order."""
     viewer, account = about.viewer, about.account
     if PAYMENT in about.kinds:
-        lines = events_after(look, viewer, account, after, limit)
+        lines = events_after(snapshot, viewer, account, after, limit)
     else:
-        lines = Page((), look.as_of, None)
+        lines = Page((), snapshot.as_of, None)
         if account is None:
-            require_viewer(look, viewer)
+            require_viewer(snapshot, viewer)
         else:
-            require_readable_account(look, viewer, account)
+            require_readable_account(snapshot, viewer, account)
     is_party = (
-        party_condition(look, viewer)
+        party_condition(snapshot, viewer)
         if account is None
-        else look.tables.pending.parties.c.account == account
+        else snapshot.tables.pending.parties.c.account == account
     )
-    until = lines.next or Place(look.as_of.height, INDEX_MAX)
+    until = lines.next or Place(snapshot.as_of.height, INDEX_MAX)
     span = PositionSpan(after.position + 1, until.position)
-    pending = pending_events(look, is_party, about.kinds, span, limit)
+    pending = pending_events(snapshot, is_party, about.kinds, span, limit)
     until = pending.next or until
     events: list[Line | PendingEvent] = [line for line in lines.lines if line.place <= until]
     if pending.lines:
         events = sorted([*events, *pending.lines], key=attrgetter("cursor"))
-    return Page(tuple(events), look.as_of, pending.next or lines.next)
+    return Page(tuple(events), snapshot.as_of, pending.next or lines.next)
 
 
 def encode_event_page(

@@ -60,10 +60,10 @@ def _at(look: ReadSnapshot, webhook: Webhook, position: int, side: int) -> Event
 
 
 def _read_page(
-    look: ReadSnapshot, webhook: Webhook, position: int, limit: int
+    snapshot: ReadSnapshot, webhook: Webhook, position: int, limit: int
 ) -> Page[Line | PendingEvent]:
     about = StreamSubscription(webhook.viewer, webhook.account, False, webhook.kinds)
-    return subscribed_events(look, about, place_at(position), limit)
+    return subscribed_events(snapshot, about, place_at(position), limit)
 
 
 def _events(sources: Sequence[Line | PendingEvent]) -> list[Event]:

@@ -59,7 +59,7 @@ def parse_event_kinds(names: Sequence[str]) -> frozenset[str]:
 
 
 def pending_events(
-    look: ReadSnapshot,
+    snapshot: ReadSnapshot,
     is_party: ColumnElement[bool],
     kinds: frozenset[str],
     span: PositionSpan,
@@ -69,51 +69,55 @@ def pending_events(
 
     `is_party` selects the rows of `parties` whose events the caller may see.
     """
-    parties, rows = look.tables.pending.parties.c, list[Any]()
+    parties, rows = snapshot.tables.pending.parties.c, list[Any]()
     states = [int(state) for kind, state in _STATES.items() if kind in kinds]
     for position in (parties.position, parties.ended) if states else ():
-        rows += look.connection.execute(
+        rows += snapshot.connection.execute(
             select(position.label("position"), parties.digest, parties.account)
             .where(is_party, parties.state.in_(states), position.between(span.low, span.high))
             .order_by(position)
             .limit(limit + EVENT_NUMBER_MAX)
         )
     page = truncate_page(sorted(rows, key=attrgetter("position")), limit, None)
-    events = sorted(_build_events(look, page.rows), key=attrgetter("cursor")) if rows else ()
-    return Page(tuple(events), look.as_of, page.next)
+    events = sorted(_build_events(snapshot, page.rows), key=attrgetter("cursor")) if rows else ()
+    return Page(tuple(events), snapshot.as_of, page.next)
 
 
-def notified_accounts(look: ReadSnapshot, after: Place) -> set[bytes]:
+def notified_accounts(snapshot: ReadSnapshot, after: Place) -> set[bytes]:
     """Return the parties to the pending payments that began or ended after a position."""
-    parties = look.tables.pending.parties.c
+    parties = snapshot.tables.pending.parties.c
     return {
         account
         for position in (parties.position, parties.ended)
-        for account in look.connection.scalars(
+        for account in snapshot.connection.scalars(
             select(parties.account).where(position > after.position)
         )
     }
 
 
-def _build_events(look: ReadSnapshot, rows: Sequence[Any]) -> Iterator[PendingEvent]:
-    bodies, payments, blocks = look.tables.pending.bodies, look.tables.payments, look.tables.blocks
+def _build_events(snapshot: ReadSnapshot, rows: Sequence[Any]) -> Iterator[PendingEvent]:
+    bodies, payments, blocks = (
+        snapshot.tables.pending.bodies,
+        snapshot.tables.payments,
+        snapshot.tables.blocks,
+    )
     signed = select(bodies).where(bodies.c.digest.in_({row.digest for row in rows}))
     instructions = {
-        digest: decode_instruction(body) for digest, body in look.connection.execute(signed)
+        digest: decode_instruction(body) for digest, body in snapshot.connection.execute(signed)
     }
     results = (
         select(*payments.c["position", "status", "amount_minor"], blocks.c.time_ms)
         .join_from(payments, blocks, blocks.c.height == height_in(payments.c.position))
         .where(payments.c.position.in_({row.position for row in rows}))
     )
-    outcomes = {outcome.position: outcome for outcome in look.connection.execute(results)}
+    outcomes = {outcome.position: outcome for outcome in snapshot.connection.execute(results)}
     accounts = (account for terms in instructions.values() for account in all_parties(terms))
     people = {
         account: _party_fields(party)
-        for account, party in parties_by_account(look, accounts).items()
+        for account, party in parties_by_account(snapshot, accounts).items()
     }
     assets = assets_by_code(
-        look, (leg.asset for terms in instructions.values() for leg in terms.legs)
+        snapshot, (leg.asset for terms in instructions.values() for leg in terms.legs)
     )
     for position, digest, account in rows:
         instruction, outcome = instructions[digest], outcomes[position]

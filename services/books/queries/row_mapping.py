@@ -136,7 +136,7 @@ def lines_of(
     return with_messages(look, viewer, lines) if look.names_payees else tuple(lines)
 
 
-def _count_legs(look: ReadSnapshot, rows: Sequence[AnyRow]) -> Counter[tuple[int, int]]:
+def _count_legs(snapshot: ReadSnapshot, rows: Sequence[AnyRow]) -> Counter[tuple[int, int]]:
     """Count each account's legs in the instructions among `rows`, by (position, account).
 
     A filter may have left some of those legs out of `rows`.
@@ -144,11 +144,11 @@ def _count_legs(look: ReadSnapshot, rows: Sequence[AnyRow]) -> Counter[tuple[int
     positions = sorted({row.position for row in rows if row.kind == INSTRUCTION})
     if not positions:
         return Counter()
-    payments = look.tables.payments.c
+    payments = snapshot.tables.payments.c
     legs = select(*payments["position", "payer", "payee"]).where(payments.position.in_(positions))
     return Counter(
         (position, account)
-        for position, payer, payee in look.connection.execute(legs)
+        for position, payer, payee in snapshot.connection.execute(legs)
         for account in {payer, payee}
     )
 

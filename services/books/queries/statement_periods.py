@@ -98,12 +98,12 @@ def period_totals(
 
 
 def period_turnovers(
-    look: ReadSnapshot, account: bytes, period: StatementPeriod, totals: Iterable[Totals]
+    snapshot: ReadSnapshot, account: bytes, period: StatementPeriod, totals: Iterable[Totals]
 ) -> dict[str, Turnover]:
     """Return the payments that settled in each asset's own period, by asset code."""
-    number = account_number(look, account)
+    number = account_number(snapshot, account)
     return {
-        row.asset.code: turnover(look, number, row, *period.heights_of(row.asset.code))
+        row.asset.code: turnover(snapshot, number, row, *period.heights_of(row.asset.code))
         for row in totals
     }
 

@@ -42,7 +42,7 @@ def pruned_wallet(stage: BooksStage, holder: Holder, refusal: Exception) -> Wall
     return wallet
 
 
-def id_at(name: str) -> bytes:
+def payment_id(name: str) -> bytes:
     ledger = settlement_town()
     place = ledger.places[name]
     (block,) = (block for block in ledger.town.blocks if block.header.height == place.height)
@@ -54,8 +54,8 @@ async def test_other_parties_list_authorizations_and_deals(stage, refusal):
     ledger = settlement_town()
     async with pruned_wallet(stage, ledger.shop, refusal) as shop:
         assert [str(item.amount) for item in await shop.authorizations()] == ["33.00"]
-        assert isinstance(await shop.resolve(ledger.alice.account, id_at("open")), Interim)
-        captured = await shop.resolve(ledger.alice.account, id_at("authorized"))
+        assert isinstance(await shop.resolve(ledger.alice.account, payment_id("open")), Interim)
+        captured = await shop.resolve(ledger.alice.account, payment_id("authorized"))
         assert (type(captured), str(captured.amount)) == (Settled, "95.00")
     async with pruned_wallet(stage, ledger.alice, refusal) as alice:
         assert len(await alice.pending_deals(awaiting_me=True)) == 1
@@ -66,7 +66,7 @@ async def test_payee_cannot_resolve_confidential_outcomes(stage, name):
     ledger = settlement_town()
     async with pruned_wallet(stage, ledger.shop, FOREIGN) as shop:
         with pytest.raises(Denied):
-            await shop.resolve(ledger.alice.account, id_at(name))
+            await shop.resolve(ledger.alice.account, payment_id(name))
 
 
 async def test_payer_resolves_pruned_and_unused_ids(stage, monkeypatch):
@@ -76,7 +76,7 @@ async def test_payer_resolves_pruned_and_unused_ids(stage, monkeypatch):
     monkeypatch.setattr(OutcomePoller, "_receipt", refuse)
     alice = settlement_town().alice
     async with pruned_wallet(stage, alice, Archived("pruned")) as wallet:
-        outcome = await wallet.resolve(alice.account, id_at("split"))
+        outcome = await wallet.resolve(alice.account, payment_id("split"))
         assert isinstance(outcome, Settled)
         signed = decode(outcome.receipt.transaction)
         polled = await wallet.resolve(outcome.reference, transaction=signed, timeout_s=0)
@@ -84,7 +84,7 @@ async def test_payer_resolves_pruned_and_unused_ids(stage, monkeypatch):
         with pytest.raises(NotFound):
             await wallet.resolve(alice.account, b"u" * 32)
         with pytest.raises(Archived):
-            await wallet.resolve(alice.account, id_at("split"), digest=b"d" * 32)
+            await wallet.resolve(alice.account, payment_id("split"), digest=b"d" * 32)
 
 
 async def test_history_lists_withheld_receipt_of_pruned_payment_as_unknown(tmp_path):

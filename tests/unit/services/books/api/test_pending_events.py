@@ -71,8 +71,8 @@ def test_webhook_gets_further_events_only_if_it_selects_them(stage, most):
 
 
 def test_kafka_publishes_further_events_only_if_selected(stage):
-    def types(wanted: EventFilter) -> dict[bytes, str]:
-        batch = stage.run(stage.books.ask(events_after, wanted, Place(0, 0), 1_000))
+    def types(selection: EventFilter) -> dict[bytes, str]:
+        batch = stage.run(stage.books.ask(events_after, selection, Place(0, 0), 1_000))
         headers = [dict(message_of(event, common_headers("s")).headers) for event in batch.events]
         assert len({header["ce_id"] for header in headers}) == len(headers)
         return {header["ce_id"]: header["ce_type"].decode() for header in headers}
@@ -137,15 +137,15 @@ def test_open_stream_reports_cancellation_and_expiry(tmp_path):
         path = f"/v1/accounts/{shop.account.hex()}/stream?events=authorization,deal"
         with Listener(stage.edge, path, stage.customer(shop)) as listener:
 
-            def events_of(count: int, *transactions: bytes) -> list[str]:
+            def seal_and_read_events(count: int, *transactions: bytes) -> list[str]:
                 town.seal(*transactions)
                 stage.take()
                 return sorted(listener.tell().document["type"] for _ in range(count))
 
-            begun = events_of(3, first, second, ledger.authorizes(7_00))
+            begun = seal_and_read_events(3, first, second, ledger.authorizes(7_00))
             assert begun == ["authorization.created", "deal.proposed", "deal.proposed"]
             cancel = ledger.resolves(alice, first, ResolveAction.CANCEL, 5_00)
-            assert events_of(1, cancel) == ["deal.cancelled"]
+            assert seal_and_read_events(1, cancel) == ["deal.cancelled"]
             town.now_ms += 2 * DAY_MS
             town.seal()
-            assert events_of(2) == ["authorization.expired", "deal.expired"]
+            assert seal_and_read_events(2) == ["authorization.expired", "deal.expired"]
