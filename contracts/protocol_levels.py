@@ -209,7 +209,7 @@ _LEVEL_7: Final = replace(
         ("authority-keys", 1),
         ("former-keys", 1),
     ),
-    golden="eaf3a0b573be018297ca1554cad2acb2994e4697a9d0c5fb8594cd1cd8b8350a",
+    golden="624967d845898a0df71661463ccdf2404b11ba702c2db6d166c35f9719108828",
     independent_approvals=True,
     binding_orders=True,
     binding_business_day=True,

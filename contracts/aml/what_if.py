@@ -144,9 +144,9 @@ class _ReplayedControls(Controls):
 class RowSimulation:
     """Replays payments in order against limit rows, with the ledger's own `Controls`.
 
-    Counters start empty, as they do when a row is added. A held payment is never released. A row
-    is left out for a payment if its service was never asked, because its answer is unknown. This
-    class implements `controls.LedgerView`.
+    Counters start empty, as they do when a row is added. A held payment is never released, and
+    a pending payment stays counted in full. A row is left out for a payment if its service was
+    never asked, because its answer is unknown. This class implements `controls.LedgerView`.
     """
 
     height = 0

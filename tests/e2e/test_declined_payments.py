@@ -56,8 +56,8 @@ def test_the_reported_limit_is_the_one_that_the_ledger_enforces(
         assert payee.void(payer.authorize(shop, "20.00", "USD"))
         assert payer.pay(shop, "5.00", "USD")
         found = payer.limits().assets["USD"]
-        assert (found.sent, found.next_payment, found.bound) == (55, 45, "R04")
-        assert reason_of(payer.pay(shop, "45.01", "USD")) is RejectReason.ROLLING_TOTAL
+        assert (found.sent, found.next_payment, found.bound) == (15, 85, "R04")
+        assert reason_of(payer.pay(shop, "85.01", "USD")) is RejectReason.ROLLING_TOTAL
 
         file, account = tmp_path / "rule.toml", payer.account.hex()
         file.write_text(
