@@ -340,18 +340,19 @@ async def test_two_assets_of_one_deal_arrive_and_are_refunded_separately(
     async with a.wallet() as one, b.wallet() as other, net.wallet("central-bank") as issuer:
         assert await issuer.issue(a.account, "3", "BOND27")
         async with other.incoming() as payments:
-            start = payments.place
             await one.commit(deal)
             assert await other.commit(deal)
             bond = await anext(payments)
-            assert payments.place == start
+            assert payments.place == bond.place
             coupon = await anext(payments)
-            assert (bond.amount, coupon.amount, payments.place) == (3, 7, bond.place)
+            assert (bond.amount, coupon.amount, payments.place) == (3, 7, coupon.place)
+        async with other.incoming(after=bond.place) as payments:
+            assert await anext(payments) == coupon
         with pytest.raises(NotSent, match=r"leg \d \(3\.00 BOND27\) and leg \d \(7\.00 USD\)"):
-            await other.refund(bond.place)
+            await other.refund(bond.payment_place)
         line = LineAnswer(
-            place=bond.place, time_ms=bond.time_ms, account=b.account.hex(), asset="BOND27",
-            exponent=2, moved_minor="300", balance_minor="300", amount_minor="300",
+            place=bond.payment_place, time_ms=bond.time_ms, account=b.account.hex(),
+            asset="BOND27", exponent=2, moved_minor="300", balance_minor="300", amount_minor="300",
             status="settled", id=bond.id.hex(), other=PartyAnswer(a.account.hex()), leg=bond.leg,
             receipt=json.loads(receipt_to_bytes(bond.receipt)),
         )  # fmt: skip
@@ -359,7 +360,10 @@ async def test_two_assets_of_one_deal_arrive_and_are_refunded_separately(
         for lie in ({"moved_minor": "301"}, *({"leg": n} for n in range(4) if n != bond.leg)):
             with pytest.raises(Untrusted):
                 proven(other.checker, b.account, structs.replace(line, **lie))
-        assert (await other.refund(bond)).amount == 3
+        for is_repeat in (False, True):
+            part = await other.refund(bond.place, "1", name="first")
+            assert (part.amount, part.asset, part.settled_before) == (1, "BOND27", is_repeat)
+        assert (await other.refund(bond)).amount == 2
         assert (await other.refund(replace(coupon, receipt=None))).amount == 7
 
 

@@ -382,13 +382,14 @@ class PaymentRequestsMixin(AuthorizationsMixin):
             request: The payment request that the original payment paid, if any. If there was a
                 request and you pass `name`, you must also pass `request`, because a secret in the
                 request keeps validators from guessing `name`. You can omit `request` if you have
-                registered the payment request with `Wallet.expect`.
+                registered the payment request with `Wallet.expect`, or if you refund a leg of a
+                split or deal.
             timeout_s: The maximum time to wait, in seconds. By default the call waits until the
                 transaction is final or has provably expired.
             may_wait: If True, a refund that an AML rule would reject can be held for manual review
                 instead. A held refund counts against the refundable amount.
             leg: The leg to return, as an index into the payment's `legs`. It is required only if
-                this account received several legs and `payment` is not a history entry.
+                this account received several legs and `payment` is their shared position.
 
         Returns:
             The refund's outcome: `Settled`, `Rejected` or `Expired`, or `Interim` if it is held.
