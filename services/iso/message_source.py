@@ -60,7 +60,7 @@ class GatewayMessages:
             if (summary := _summarize(message)) is not None
         }
         own_rejections = [key for key in rejections if key.payer == gateway.account]
-        return summaries | _read_rejected(connection, vault, own_rejections)
+        return summaries | _read_rejected_messages(connection, vault, own_rejections)
 
     def search(
         self, connection: Connection, vault: Vault, bank: int, text: str
@@ -84,7 +84,7 @@ def _has_token(table: Table, tokens: tuple[bytes, ...]) -> ColumnElement[bool]:
     return or_(table.c.end_to_end_token.in_(tokens), table.c.reference_token.in_(tokens))
 
 
-def _read_rejected(
+def _read_rejected_messages(
     connection: Connection, vault: Vault, markers: Collection[PaymentKey]
 ) -> dict[PaymentKey, PaymentMessage]:
     """Return the message that each marker rejected, with the explanation that the sender got."""

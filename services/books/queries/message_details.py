@@ -15,37 +15,37 @@ Entry = TypeVar("Entry", Line, KnownPayment)
 
 
 def read_messages(
-    look: ReadSnapshot,
+    snapshot: ReadSnapshot,
     viewer: Viewer,
     payments: Sequence[PaymentKey],
     rejections: Sequence[PaymentKey] = (),
 ) -> dict[PaymentKey, PaymentMessage]:
     """Return the messages of payments that the viewer may see. Only a bank's staff get any."""
-    source, vault, bank = look.messages, look.vault, viewer.staff_bank
+    source, vault, bank = snapshot.messages, snapshot.vault, viewer.staff_bank
     if source is None or vault is None or bank is None or not (payments or rejections):
         return {}
-    return dict(source.read_messages(look.connection, vault, bank, payments, rejections))
+    return dict(source.read_messages(snapshot.connection, vault, bank, payments, rejections))
 
 
 def with_messages(
-    look: ReadSnapshot, viewer: Viewer, entries: Sequence[Entry]
+    snapshot: ReadSnapshot, viewer: Viewer, entries: Sequence[Entry]
 ) -> tuple[Entry, ...]:
     """Set `message` in each of these visible entries that has one."""
-    if look.messages is None or viewer.staff_bank is None:
+    if snapshot.messages is None or viewer.staff_bank is None:
         return tuple(entries)
-    owners = parties_by_account(look, {it.account for it in entries if isinstance(it, Line)})
+    owners = parties_by_account(snapshot, {it.account for it in entries if isinstance(it, Line)})
     keys = [_payment_key(entry, owners) for entry in entries]
     pairs = [(entry, key) for entry, key in zip(entries, keys, strict=True) if key is not None]
     payments = [key for entry, key in pairs if not entry.is_marker]
     rejections = [key for entry, key in pairs if entry.gateway_reason]
-    messages = read_messages(look, viewer, payments, rejections)
+    messages = read_messages(snapshot, viewer, payments, rejections)
     return tuple(
         replace(entry, message=messages[key]) if key in messages else entry
         for entry, key in zip(entries, keys, strict=True)
     )
 
 
-def as_instructed(payment: KnownPayment) -> KnownPayment:
+def replace_placeholders(payment: KnownPayment) -> KnownPayment:
     """Replace a marker's placeholder payee and amount, which people must not take for real ones.
 
     A rejection marker gets the amount in its message, if that is available.

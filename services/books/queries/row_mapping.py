@@ -13,7 +13,7 @@ from tallystick.network.wire.reason_codes import BY_NUMBER, RejectReason
 from tallystick.services.books.cursor import last_position_in, place_at
 from tallystick.services.books.markers import is_marker_row
 from tallystick.services.books.projection.decoded_transactions import INSTRUCTION, REDEEM, SEIZE
-from tallystick.services.books.queries.message_details import as_instructed, with_messages
+from tallystick.services.books.queries.message_details import replace_placeholders, with_messages
 from tallystick.services.books.queries.name_lookup import assets, parties
 from tallystick.services.books.queries.payee_names import named
 from tallystick.services.books.queries.payment_refs import refunds_in, request_in
@@ -199,7 +199,7 @@ def payments_of(
     )
     if not look.names_payees:
         return visible
-    return tuple(map(as_instructed, with_messages(look, viewer, visible)))
+    return tuple(map(replace_placeholders, with_messages(look, viewer, visible)))
 
 
 def _reference(

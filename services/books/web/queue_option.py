@@ -44,31 +44,36 @@ class QueueOffer(NamedTuple):
     """The explanation, if the reason code alone would mislead."""
 
 
-def can_queue(look: ReadSnapshot, viewer: Viewer, account: bytes) -> bool:
+def can_queue(snapshot: ReadSnapshot, viewer: Viewer, account: bytes) -> bool:
     """Return whether an account is the root or settlement account of the viewer's bank."""
     bank = viewer.staff_bank
     if bank is None:
         return False
-    holder = bank_roles(look, viewer, bank).get(SETTLEMENT_ACCOUNT)
-    is_root = account == Terms.of(look.genesis).root_account(ParticipantId(bank))
+    holder = bank_roles(snapshot, viewer, bank).get(SETTLEMENT_ACCOUNT)
+    is_root = account == Terms.of(snapshot.genesis).root_account(ParticipantId(bank))
     return is_root or (holder is not None and holder.account == account)
 
 
 def build_queued_payment(
-    look: ReadSnapshot, viewer: Viewer, terms: Terms, transfer: Transfer, priority: str, now_ms: int
+    snapshot: ReadSnapshot,
+    viewer: Viewer,
+    terms: Terms,
+    transfer: Transfer,
+    priority: str,
+    now_ms: int,
 ) -> Instruction:
     """Return a transfer as an instruction that may be queued for 24 hours from when it is due.
 
     Raises:
         Refused: The payer cannot queue, the priority is invalid, or no day opens in time.
     """
-    if not can_queue(look, viewer, transfer.account):
+    if not can_queue(snapshot, viewer, transfer.account):
         raise Refused(
             RejectReason.NOT_A_SETTLEMENT_ACCOUNT,
             "Only the bank's own account and its settlement account can queue payments. Choose "
             "one of them, or choose to reject the payment if it cannot settle immediately.",
         )
-    earliest_ms = _next_opening_ms(calendar_of(look, transfer.asset), now_ms)
+    earliest_ms = _next_opening_ms(calendar_of(snapshot, transfer.asset), now_ms)
     return instruction_builder.instruction(
         terms,
         [Leg(transfer.account, transfer.creditor, transfer.asset, transfer.amount_minor)],
@@ -94,7 +99,9 @@ def _next_opening_ms(calendar: CalendarRecord, now_ms: int) -> int:
     return day.close_ms if next_day is None else next_day.open_ms
 
 
-def offer_to_queue(look: ReadSnapshot, viewer: Viewer, payment: KnownPayment) -> QueueOffer | None:
+def offer_to_queue(
+    snapshot: ReadSnapshot, viewer: Viewer, payment: KnownPayment
+) -> QueueOffer | None:
     """Return the offer to queue a rejected payment, or None if a queue would not help.
 
     A payment with a message or a payment request must be sent again from its source. The form's
@@ -106,7 +113,7 @@ def offer_to_queue(look: ReadSnapshot, viewer: Viewer, payment: KnownPayment) ->
         return None
     if payee is None or asset is None or amount_minor is None:
         return None
-    if not can_queue(look, viewer, payment.payer.account):
+    if not can_queue(snapshot, viewer, payment.payer.account):
         return None
     fields = {
         "payer": payment.payer.account.hex(),
@@ -117,17 +124,17 @@ def offer_to_queue(look: ReadSnapshot, viewer: Viewer, payment: KnownPayment) ->
         "occasion": payment.id.hex(),
     }
     is_short = payment.reason is RejectReason.INSUFFICIENT_FUNDS
-    was_blocked = is_short and _was_behind_queue(look, payment, asset.code, amount_minor)
+    was_blocked = is_short and _was_behind_queue(snapshot, payment, asset.code, amount_minor)
     return QueueOffer(f"/pay?{urlencode(fields)}", _BEHIND_QUEUE if was_blocked else None)
 
 
 def _was_behind_queue(
-    look: ReadSnapshot, payment: KnownPayment, code: str, amount_minor: int
+    snapshot: ReadSnapshot, payment: KnownPayment, code: str, amount_minor: int
 ) -> bool:
     """Return whether the payer had the funds for a payment while another one was queued."""
-    payer, asset = account_number(look, payment.payer.account), asset_number(look, code)
-    position, waits = payment.place.position, look.tables.waits.c
-    if running_totals_at(look, payer, asset, position).balance_minor < amount_minor:
+    payer, asset = account_number(snapshot, payment.payer.account), asset_number(snapshot, code)
+    position, waits = payment.place.position, snapshot.tables.waits.c
+    if running_totals_at(snapshot, payer, asset, position).balance_minor < amount_minor:
         return False
     queued = select(waits.position).where(
         waits.payer == payer,
@@ -136,4 +143,4 @@ def _was_behind_queue(
         waits.asset == asset,
         waits.state == int(PendingState.QUEUED),
     )
-    return look.connection.scalar(queued.limit(1)) is not None
+    return snapshot.connection.scalar(queued.limit(1)) is not None
