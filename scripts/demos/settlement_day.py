@@ -138,10 +138,12 @@ class SettlementDay:
             "Pass the cut-off and close",
             "The central bank sets today's cut-offs. Customer payments end before interbank ones.",
         )
-        unfunded = await self.send(C, A, 900_000)
         if not await self.set_cutoffs():
             return False
-        late, own = await asyncio.gather(self.send(A, B, 500, True), self.send(D, B, 700))
+        # A close rejects only payments that were queued after its day was set.
+        late, own, unfunded = await asyncio.gather(
+            self.send(A, B, 500, True), self.send(D, B, 700), self.send(C, A, 900_000)
+        )
         own = await self.finish((D, B, 700), own)
         left = await self.finish((C, A, 900_000), unfunded)
         self.facts |= {"after the cut-off": code_of(late), "left at the close": code_of(left)}
