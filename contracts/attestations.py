@@ -100,7 +100,7 @@ def combined_assessment(
 
     If the network has a scoring service, only its score counts for the network's rows, so a bank
     cannot replace it with a lower one. A screening hit from either service counts. With
-    `binding_orders`, a bank's "no hit" does not stand in for the network's screening service.
+    `binding_orders`, a bank's "no hit" does not replace the result of the network's service.
     """
     score = own.score
     if score is None or (for_network and holder(SERVICES[Subject.SCORE])):

@@ -227,7 +227,7 @@ class Controls:
     def admit_seized(self, credit: Credit, digest: bytes) -> bool:
         """Apply the network's rows to a bank's seizure into a blocked account, and count it.
 
-        The bank's own rows and restrictions do not apply. The caller must move the funds at once.
+        The bank's own rows and restrictions do not apply. The caller must then move the funds.
         """
         profile = self.full_profile(credit.creditor, credit.asset)
         rules = tuple(rule for rule in profile.rules.incoming if rule.source is Source.NETWORK)

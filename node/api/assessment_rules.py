@@ -87,11 +87,11 @@ class ScoredPayments:
         return tuple(at for at, raw in enumerate(payments) if raw in found)
 
     def screener(self) -> bytes | None:
-        """Return the network's screening service if a bank's result cannot stand in for its own."""
+        """Return the network's screening service if a bank's result cannot replace its own."""
         is_binding = level_in(self._reader().record(LEVEL_KEY)).binding_orders
         return self._holder(_SCREENER) if is_binding else None
 
-    def network_screened(self, payments: Sequence[bytes]) -> list[bytes]:
+    def select_for_screening(self, payments: Sequence[bytes]) -> list[bytes]:
         """Return the payments to which one of the network's screening rules applies."""
         reader, screened = self._reader(), list[bytes]()
         for raw, payment in _payments_in(payments, _ASSESSED):

@@ -86,9 +86,9 @@ class Rules(Protocol):
         """
 
     def screener(self) -> bytes | None:
-        """Return the network's screening service if a bank's result cannot stand in for its own."""
+        """Return the network's screening service if a bank's result cannot replace its own."""
 
-    def network_screened(self, payments: Sequence[bytes]) -> list[bytes]:
+    def select_for_screening(self, payments: Sequence[bytes]) -> list[bytes]:
         """Return the payments to which one of the network's screening rules applies."""
 
     def assesses(self) -> bool:
@@ -203,7 +203,7 @@ class ScoredSubmitter:
         if wait_ms in self._gathering and self._gathering[wait_ms][0] is payments:
             del self._gathering[wait_ms]
         screener = self._rules.screener() if self._rules.assesses() else None
-        screened = [] if screener is None else self._rules.network_screened(list(payments))
+        screened = [] if screener is None else self._rules.select_for_screening(list(payments))
         own, network = await asyncio.gather(
             self._attest(self._url, list(payments), wait_ms),
             self._attest(self._screening_url, screened, wait_ms),

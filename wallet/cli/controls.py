@@ -259,9 +259,9 @@ def recall(
 
     async def call(wallet: "Wallet") -> "Outcome":
         with refusing():
-            wanted = hash_from(digest, "the digest")
+            payment_digest = hash_from(digest, "the digest")
         for payment in await wallet.reserved_payments(holder):
-            if payment.reference.digest == wanted:
+            if payment.reference.digest == payment_digest:
                 return await wallet.recall(payment, id=sender.id, timeout_s=sender.timeout_s)
         raise NotFound(
             f"no payment with this digest reserves funds of account {holder}; nothing was sent",

@@ -56,11 +56,11 @@ def open_customer(bank):
 
 
 def assess(bank, raw, *, is_hit):
-    made, value = bank.made, Assessment(None, is_hit).value
-    return made.signed(
+    scenario, value = bank.made, Assessment(None, is_hit).value
+    return scenario.signed(
         Attest,
-        made.attester,
-        id=made.digest(raw),
+        scenario.attester,
+        id=scenario.digest(raw),
         subject=int(Subject.ASSESSMENT),
         value=value,
         basis=ZERO,
@@ -85,7 +85,7 @@ def ledger_restrictions(town, holder):
 @pytest.mark.parametrize("shard", [(), (ALDER,)], ids=["full", "shard"])
 async def test_restrictions_match_the_ledger_before_and_after_the_upgrade(database, shard):
     bank, rng = new_bank(), Random(7)
-    made, town, holders = bank.made, bank.town, []
+    scenario, town, holders = bank.made, bank.town, []
     for level in (6, 7):
         if level == 7:
             town.raise_level(7)
@@ -101,7 +101,7 @@ async def test_restrictions_match_the_ledger_before_and_after_the_upgrade(databa
             if add & BLOCK:
                 fields |= {"asset": rng.choice(("USD", "EUR")), "amount_minor": rng.randint(1, 99)}
             changes.append(
-                made.restricts(bank.root, rng.choice(holders[:2] + holders[3:4]), add, **fields)
+                scenario.restricts(bank.root, rng.choice(holders[:2] + holders[3:4]), add, **fields)
             )
         town.seal(*changes)
     books = await filled_books(database, town, banks=shard)
@@ -120,14 +120,15 @@ async def test_restrictions_match_the_ledger_before_and_after_the_upgrade(databa
 
 async def test_banks_clear_result_stops_counting_for_the_network_at_the_upgrade(database):
     bank = new_bank()
-    made, town = bank.made, bank.town
+    scenario, town = bank.made, bank.town
     payer = open_customer(bank)
-    made.seal(
-        "role", made.policy(CENTRAL, roles=(NewRole("screening", made.shop.account, 0, ZERO),))
+    scenario.seal(
+        "role",
+        scenario.policy(CENTRAL, roles=(NewRole("screening", scenario.shop.account, 0, ZERO),)),
     )
     for name in ("before", "after"):
-        raw = town.pays(payer, made.carol, 1)
-        made.seal(f"assessed {name}", assess(bank, raw, is_hit=False), raw)
+        raw = town.pays(payer, scenario.carol, 1)
+        scenario.seal(f"assessed {name}", assess(bank, raw, is_hit=False), raw)
         if name == "before":
             town.raise_level(7)
 
@@ -140,7 +141,7 @@ async def test_banks_clear_result_stops_counting_for_the_network_at_the_upgrade(
                 .where(payments.c.position == place.position, blocks.c.height == place.height)
                 .join(blocks, blocks.c.height == place.height)
             ).one()
-            for place in (made.places["before"], made.places["after"])
+            for place in (scenario.places["before"], scenario.places["after"])
         ]
         past = PastAssessments(snapshot, rows)
         return [[result.screening_hit for result in past.of(row, ALDER)] for row in rows]
@@ -151,24 +152,28 @@ async def test_banks_clear_result_stops_counting_for_the_network_at_the_upgrade(
 
 async def test_recalled_hold_leaves_the_banks_list_of_held_payments(database):
     bank = new_bank()
-    made, town = bank.made, bank.town
+    scenario, town = bank.made, bank.town
     payer = open_customer(bank)
-    raw = town.may_wait(payer, made.shop, 5_00)
-    made.seal("review hold", made.restricts(bank.root, payer, RestrictionFlag.REVIEW), raw)
+    raw = town.may_wait(payer, scenario.shop, 5_00)
+    scenario.seal("review hold", scenario.restricts(bank.root, payer, RestrictionFlag.REVIEW), raw)
     town.raise_level(7)
     named = {
         "payer": payer.account,
         "payment_id": decode_canonical(raw).id,
-        "payment": made.digest(raw),
+        "payment": scenario.digest(raw),
     }
-    made.seal(
+    scenario.seal(
         "order recall !denied",
-        made.restricts(
-            made.authority, payer, RestrictionFlag.NO_DEBITS, by_authority=True, reference=b"o" * 32
+        scenario.restricts(
+            scenario.authority,
+            payer,
+            RestrictionFlag.NO_DEBITS,
+            by_authority=True,
+            reference=b"o" * 32,
         ),
-        made.signed(
+        scenario.signed(
             Resolve,
-            made.authority,
+            scenario.authority,
             **named,
             action=int(ResolveAction.DENY),
             asset="USD",
@@ -178,7 +183,7 @@ async def test_recalled_hold_leaves_the_banks_list_of_held_payments(database):
     books = await filled_books(database, town, banks=(ALDER,))
     cases = (await books.ask(waiting, ALDER_STAFF)).cases
     assert payer.account not in [case.payment.payer.account for case in cases]
-    denied = await books.ask(queries.payment, ALDER_STAFF, made.places["denied"])
+    denied = await books.ask(queries.payment, ALDER_STAFF, scenario.places["denied"])
     balances = await books.ask(queries.balances, ALDER_STAFF, payer.account)
     assert (denied.reason.code, [line.balance_minor for line in balances]) == (
         "DENIED",
