@@ -84,7 +84,7 @@ def ids_for_uetr(uetr: str) -> list[PaymentId]:
 def return_ids_of(id_: bytes) -> list[PaymentId]:
     """Return the ids of all attempts to return a payment with a pacs.004, in order.
 
-    There are none for a payment without a UETR, or for a return.
+    The list is empty for a payment without a UETR, and for a return.
     """
     parsed = parse_uetr_id(id_)
     if parsed is None or parsed.message_type == "pacs.004":

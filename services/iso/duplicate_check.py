@@ -30,9 +30,9 @@ from tallystick.services.iso.payment_status import (
     QUEUED,
     SETTLED,
     Verdict,
+    decode_missed_date,
     expired,
     missed_date_id,
-    missed_date_in,
     refusal_in,
     rejected,
     waiting,
@@ -115,7 +115,7 @@ class DuplicateCheck:
             id_ = left_queue[marker_id]
             if marker.is_unknown:
                 used[id_] = marker
-            elif missed_date_in(marker.note) is not None:
+            elif decode_missed_date(marker.note) is not None:
                 used[id_] = replace(used[id_], verdict=DATE_WITHDRAWN)
         return used
 
@@ -126,7 +126,9 @@ class DuplicateCheck:
         """
         payment_ids = {missed_date_id(id_): id_ for id_ in ids}
         markers = await self._look_up_ids(list(payment_ids), self._wallet.account)
-        return {payment_ids[id_]: missed_date_in(marker.note) for id_, marker in markers.items()}
+        return {
+            payment_ids[id_]: decode_missed_date(marker.note) for id_, marker in markers.items()
+        }
 
     async def _look_up_ids(
         self, ids: Sequence[bytes], account: AccountId

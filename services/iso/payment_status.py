@@ -188,7 +188,7 @@ def missed_date_note(value_date: date) -> bytes:
     return (_MISSED_DATE + value_date.isoformat().encode()).ljust(32, b"\0")
 
 
-def missed_date_in(note: bytes) -> date | None:
+def decode_missed_date(note: bytes) -> date | None:
     """Decode the value date in a marker's note, or return None if the note has none."""
     if not note.startswith(_MISSED_DATE):
         return None

@@ -21,8 +21,8 @@ from tallystick.services.iso.payment_status import (
     DATE_WITHDRAWN,
     RECALLED,
     Verdict,
+    decode_missed_date,
     missed_date_id,
-    missed_date_in,
     missed_date_note,
     refusal_note,
     rejected,
@@ -77,7 +77,9 @@ class Refusals:
         notes = {missed_date_id(id_): missed_date_note(day) for id_, day in dates.items()}
         markers = await self.mark_unused(notes)
         return {
-            id_: day for id_ in dates if (day := missed_date_in(markers[missed_date_id(id_)].note))
+            id_: day
+            for id_ in dates
+            if (day := decode_missed_date(markers[missed_date_id(id_)].note))
         }
 
     async def _mark(
@@ -137,7 +139,7 @@ class Refusals:
             return date_marker
         return (
             replace(earlier, verdict=DATE_WITHDRAWN)
-            if missed_date_in(date_marker.note)
+            if decode_missed_date(date_marker.note)
             else earlier
         )
 

@@ -2,12 +2,14 @@
 
 import asyncio
 import itertools
+import re
 import shutil
 import uuid
 from collections.abc import Callable, Iterator
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
+import aiohttp
 import pytest
 
 from localnet.gateway import LocalHub
@@ -41,7 +43,7 @@ def business_day(offset: int, opens_h: float, cutoff_h: float, closes_h: float) 
     return BusinessDay(date_number(TODAY + timedelta(days=offset)), *instants)
 
 
-def dated(uetr: str, offset: int, name: str = CUSTOMER, currency: str = "EUR") -> str:
+def payment_on(uetr: str, offset: int, name: str = CUSTOMER, currency: str = "EUR") -> str:
     text = message(uetr, name).replace(DAY, str(TODAY + timedelta(days=offset)))
     return text.replace("EUR", currency)
 
@@ -94,7 +96,11 @@ async def wait_until_indexed(hub, id_: bytes) -> None:
 
 @pytest.mark.parametrize("name", [CUSTOMER, BANK])
 async def test_later_date_settles_once_whichever_backup_is_restored(net, new_office, uetr, name):
-    first, second, before = dated(uetr, -1, name), dated(uetr, 0, name), await received(net)
+    first, second, before = (
+        payment_on(uetr, -1, name),
+        payment_on(uetr, 0, name),
+        await received(net),
+    )
     office = new_office()
     async with running(office) as hub:
         assert await hub.answers(first) == ["RJCT TM01"]
@@ -103,7 +109,7 @@ async def test_later_date_settles_once_whichever_backup_is_restored(net, new_off
         assert await hub.answers(second) == ["ACSC"]
         await hub.take(second.replace("M-1", "M-2"))
         assert await hub.work() == []  # it is a duplicate, not a new message
-        assert await hub.answers(dated(uetr, 1, name)) == ["RJCT AM05"]
+        assert await hub.answers(payment_on(uetr, 1, name)) == ["RJCT AM05"]
     for restored in (between_attempts, new_office()):
         async with running(restored, allow_past_dates=True) as hub:
             assert await hub.answers(about(uetr, STATUS, name)) == ["ACSC"]
@@ -117,22 +123,24 @@ async def test_later_date_settles_once_whichever_backup_is_restored(net, new_off
 async def test_rejected_message_is_not_the_next_attempt_after_a_restore(net, new_office, uetr):
     before = await received(net)
     async with running(new_office()) as hub:
-        assert await hub.answers(dated(uetr, -1)) == ["RJCT TM01"]
+        assert await hub.answers(payment_on(uetr, -1)) == ["RJCT TM01"]
     async with running(new_office(), allow_past_dates=True) as hub:
-        assert await hub.answers(dated(uetr, -1)) == ["RJCT TM01"]
-        assert await hub.answers(dated(uetr, -1).replace(">1.00<", ">2.00<")) == ["RJCT AM05"]
+        assert await hub.answers(payment_on(uetr, -1)) == ["RJCT TM01"]
+        assert await hub.answers(payment_on(uetr, -1).replace(">1.00<", ">2.00<")) == ["RJCT AM05"]
         assert "may have settled" not in hub.said[0]
     assert await received(net) == before
     async with running(new_office()) as hub:
-        assert await hub.answers(dated(uetr, 0).replace(">1.00<", ">2.00<")) == ["ACSC"]
+        assert await hub.answers(payment_on(uetr, 0).replace(">1.00<", ">2.00<")) == ["ACSC"]
     assert await received(net) == before + 2_00
 
 
 async def test_two_restored_gateways_pay_a_later_attempt_once(net, new_office, uetr):
     before = await received(net)
     async with running(new_office()) as hub, running(new_office()) as other:
-        assert await hub.answers(dated(uetr, -1)) == ["RJCT TM01"]
-        answers = await asyncio.gather(hub.answers(dated(uetr, 0)), other.answers(dated(uetr, 0)))
+        assert await hub.answers(payment_on(uetr, -1)) == ["RJCT TM01"]
+        answers = await asyncio.gather(
+            hub.answers(payment_on(uetr, 0)), other.answers(payment_on(uetr, 0))
+        )
         assert answers == [["ACSC"], ["ACSC"]]
     assert await received(net) == before + 1_00
 
@@ -140,14 +148,16 @@ async def test_two_restored_gateways_pay_a_later_attempt_once(net, new_office, u
 async def test_later_date_is_no_attempt_unless_the_date_was_missed(net, new_office, uetr):
     before = await received(net)
     async with running(new_office()) as hub:
-        assert await hub.answers(dated(uetr, -2).replace("BANKFRPP", "NOBKFRPP")) == ["RJCT RC04"]
-        assert await hub.answers(dated(uetr, 0)) == ["RJCT AM05"]
+        assert await hub.answers(payment_on(uetr, -2).replace("BANKFRPP", "NOBKFRPP")) == [
+            "RJCT RC04"
+        ]
+        assert await hub.answers(payment_on(uetr, 0)) == ["RJCT AM05"]
     paid = str(uuid.uuid4())
     async with running(new_office(), allow_past_dates=True) as hub:
-        assert await hub.answers(dated(paid, -1)) == ["ACSC"]
-        assert await hub.answers(dated(paid, 0)) == ["RJCT AM05"]
+        assert await hub.answers(payment_on(paid, -1)) == ["ACSC"]
+        assert await hub.answers(payment_on(paid, 0)) == ["RJCT AM05"]
     async with running(new_office()) as hub:
-        assert await hub.answers(dated(paid, 0)) == ["ACSC"]
+        assert await hub.answers(payment_on(paid, 0)) == ["ACSC"]
     assert await received(net) == before + 1_00
 
 
@@ -160,56 +170,79 @@ async def test_missed_date_is_reported_only_after_it_is_recorded(
     async with running(new_office()) as hub:
         with monkeypatch.context() as patch:
             patch.setattr(Refusals, "record_missed_dates", record_nothing)
-            assert await hub.answers(dated(uetr, -1), dated(uetr, 0)) == ["PDNG", "PDNG"]
+            assert await hub.answers(payment_on(uetr, -1), payment_on(uetr, 0)) == ["PDNG", "PDNG"]
         assert await hub.work() == ["ACSC", "RJCT TM01"]
 
 
 async def test_status_request_does_not_report_tm01_for_a_later_attempt(net, new_office, uetr):
     reference = f"<OrgnlTxRef><IntrBkSttlmDt>{TODAY}</IntrBkSttlmDt></OrgnlTxRef></TxInf>"
     async with running(new_office()) as hub:
-        assert await hub.answers(dated(uetr, -1)) == ["RJCT TM01"]
+        assert await hub.answers(payment_on(uetr, -1)) == ["RJCT TM01"]
         assert await hub.answers(about(uetr, STATUS)) == ["RJCT TM01"]
         assert await hub.answers(about(uetr, STATUS).replace("</TxInf>", reference)) == ["PDNG"]
-        assert await hub.answers(dated(uetr, 0), about(uetr, STATUS)) == ["ACSC", "PDNG"]
+        assert await hub.answers(payment_on(uetr, 0), about(uetr, STATUS)) == ["ACSC", "PDNG"]
         assert await hub.answers(about(uetr, STATUS)) == ["ACSC"]
         assert "<ClrSysRef>" in hub.said[0]
         assert "<FctvIntrBkSttlmDt>" in hub.said[0]
 
 
+async def test_http_lookup_reports_the_latest_attempt(net, new_office, uetr):
+    async def look_up(hub) -> str:
+        port = await hub.hub.server.start("127.0.0.1", 0)
+        url = f"https://127.0.0.1:{port}/v1/iso20022/{uetr}"
+        headers = {"Authorization": f"Bearer {net.token('bank-a')}"}
+        try:
+            async with aiohttp.request("GET", url, headers=headers, ssl=False) as response:
+                return " ".join(re.findall("<TxSts>(.*?)<", await response.text()))
+        finally:
+            await hub.hub.server.stop()
+
+    office = new_office()
+    async with running(office) as hub:
+        assert await hub.answers(payment_on(uetr, -1)) == ["RJCT TM01"]
+        assert await look_up(hub) == "RJCT"
+    between_attempts = new_office(office)
+    async with running(office) as hub:
+        assert await hub.answers(payment_on(uetr, 0)) == ["ACSC"]
+        assert await look_up(hub) == "ACSC"
+    async with running(between_attempts) as hub:
+        assert await look_up(hub) == "ACSC"
+
+
 async def test_recall_between_attempts_prevents_the_next(net, new_office, uetr):
     before = await received(net)
     async with running(new_office()) as hub:
-        assert await hub.answers(dated(uetr, -1)) == ["RJCT TM01"]
-        assert await hub.answers(dated(uetr, 0), about(uetr, RECALL)) == ["CNCL", "RJCT DS02"]
+        assert await hub.answers(payment_on(uetr, -1)) == ["RJCT TM01"]
+        assert await hub.answers(payment_on(uetr, 0), about(uetr, RECALL)) == ["CNCL", "RJCT DS02"]
     async with running(new_office()) as hub:
-        assert await hub.answers(dated(uetr, 0)) == ["RJCT DS02"]
+        assert await hub.answers(payment_on(uetr, 0)) == ["RJCT DS02"]
     assert await received(net) == before
 
 
 async def test_recall_of_a_settled_later_attempt_is_not_confirmed(net, new_office, uetr):
     async with running(new_office()) as hub:
-        assert await hub.answers(dated(uetr, -1), dated(uetr, 0)) == ["ACSC", "RJCT TM01"]
+        assert await hub.answers(payment_on(uetr, -1), payment_on(uetr, 0)) == ["ACSC", "RJCT TM01"]
     async with running(new_office()) as hub:
         assert await hub.answers(about(uetr, RECALL)) == ["RJCR NARR"]
 
 
 async def test_next_business_date_waits_after_the_ledger_rejects_today(net, new_office, uetr):
     async with running(new_office()) as hub:
-        assert await hub.answers(dated(uetr, 0, currency="USD")) == ["RJCT TM01"]
+        assert await hub.answers(payment_on(uetr, 0, currency="USD")) == ["RJCT TM01"]
         assert "cut-off" in hub.said[0]
     async with running(new_office()) as hub:
-        assert await hub.answers(dated(uetr, 1, currency="USD")) == ["PDNG"]
+        assert await hub.answers(payment_on(uetr, 1, currency="USD")) == ["PDNG"]
         assert "earliest settlement time" in hub.said[0]
     async with running(new_office()) as hub:
         assert await hub.answers(about(uetr, RECALL)) == ["CNCL"]
-        assert await hub.answers(dated(uetr, 1, currency="USD")) == ["RJCT DS02"]
+        assert await hub.answers(payment_on(uetr, 1, currency="USD")) == ["RJCT DS02"]
 
 
 async def test_attempts_are_limited(net, new_office, uetr):
     async with running(new_office()) as hub:
         for offset in range(-ATTEMPTS_MAX, 0):
-            assert await hub.answers(dated(uetr, offset)) == ["RJCT TM01"]
-        assert await hub.answers(dated(uetr, 0)) == ["RJCT AM05"]
+            assert await hub.answers(payment_on(uetr, offset)) == ["RJCT TM01"]
+        assert await hub.answers(payment_on(uetr, 0)) == ["RJCT AM05"]
 
 
 async def test_later_attempt_of_a_return_counts_against_refunds(net, new_office, uetr):
@@ -219,8 +252,8 @@ async def test_later_attempt_of_a_return_counts_against_refunds(net, new_office,
         async with running(new_office(), books=books) as hub:
             await wait_until_indexed(hub, paid_id)
             (payment,) = await bank.history(limit=1)
-            assert await hub.answers(dated(uetr, -1, RETURN)) == ["RJCT TM01"]
-            assert await hub.answers(dated(uetr, 0, RETURN)) == ["ACSC"]
+            assert await hub.answers(payment_on(uetr, -1, RETURN)) == ["RJCT TM01"]
+            assert await hub.answers(payment_on(uetr, 0, RETURN)) == ["ACSC"]
             return_id = payment_id(RETURN, uetr, 2)
             await wait_until_indexed(hub, return_id)
             use = await hub.hub.pending.books.ask(use_of_id, bank.account, return_id)
@@ -234,7 +267,7 @@ async def test_later_attempt_of_a_return_counts_against_refunds(net, new_office,
 async def test_pending_payment_gets_one_warning_at_its_till_time(net, new_office, uetr):
     till = f"{datetime.now(UTC) + timedelta(minutes=5):%H:%M:%S}Z"
     times = f"</IntrBkSttlmDt><SttlmTmReq><TillTm>{till}</TillTm></SttlmTmReq>"
-    unfunded = dated(uetr, 0).replace(">1.00<", ">900.00<").replace("</IntrBkSttlmDt>", times)
+    unfunded = payment_on(uetr, 0).replace(">1.00<", ">900.00<").replace("</IntrBkSttlmDt>", times)
     async with running(new_office()) as hub:
         assert await hub.answers(unfunded) == ["PDNG"]
         assert await hub.work() == ["PDNG"]
@@ -252,10 +285,10 @@ async def test_settlement_account_queues_at_level_7_without_knowing_its_role(net
         running(office, account=account.hex()) as stale,
         running(other, account=account.hex(), token=token) as narrow,
     ):
-        assert await stale.answers(dated(str(uuid.uuid4()), 0)) == ["RJCT AM04"]
+        assert await stale.answers(payment_on(str(uuid.uuid4()), 0)) == ["RJCT AM04"]
         assert await bank.assign_bank_role("settlement-account", account)
         for hub in (stale, narrow):
-            assert await hub.answers(dated(str(uuid.uuid4()), 0)) == ["PDNG"]
+            assert await hub.answers(payment_on(str(uuid.uuid4()), 0)) == ["PDNG"]
 
 
 async def test_plain_payment_outside_the_business_day_has_missed_its_date(net, new_office, uetr):
@@ -263,13 +296,13 @@ async def test_plain_payment_outside_the_business_day_has_missed_its_date(net, n
         outcome = await bank.pay(net.account("bank-b"), "1.00", "USD", id=payment_id(BANK, uetr))
         assert outcome.reason.code == "NOT_PERMITTED"
     async with running(new_office()) as hub:
-        assert await hub.answers(dated(uetr, 0, BANK, "USD")) == ["RJCT TM01"]
+        assert await hub.answers(payment_on(uetr, 0, BANK, "USD")) == ["RJCT TM01"]
 
 
 async def test_payment_for_a_new_holiday_is_revoked_and_can_be_sent_again(net, new_office, uetr):
     """This test runs last, because it changes the calendar."""
     async with running(new_office()) as hub, net.wallet("central-bank") as issuer:
-        assert await hub.answers(dated(uetr, 1)) == ["PDNG"]
+        assert await hub.answers(payment_on(uetr, 1)) == ["PDNG"]
         assert await hub.work() == []
         plan = await issuer.plan_calendar("EUR", [business_day(2, 28, 29, 30)])
         assert await issuer.set_calendar(plan)
@@ -278,4 +311,4 @@ async def test_payment_for_a_new_holiday_is_revoked_and_can_be_sent_again(net, n
         assert not await hub.database.read(store.due, unix_ms() + HOUR_MS, 1)
     async with running(new_office()) as hub:
         assert await hub.answers(about(uetr, STATUS)) == ["RJCT TM01"]
-        assert await hub.answers(dated(uetr, 2)) == ["PDNG"]
+        assert await hub.answers(payment_on(uetr, 2)) == ["PDNG"]
