@@ -10,8 +10,8 @@ from tallystick.contracts.aml.measures import RESTRICTION_RULE, row_rule
 from tallystick.contracts.aml.rules.fraud_score import R28
 from tallystick.contracts.aml.rules.per_payment import R01, R02
 from tallystick.contracts.aml.rules.rolling_total import R04
+from tallystick.contracts.protocol_levels import LEVEL_KEY, level_in
 from tallystick.contracts.queue_book import QueueBook
-from tallystick.contracts.state import level_of
 from tallystick.network.proofs.aml_findings import DAY_S, DECISIONS, SHOWN_FINDINGS
 from tallystick.network.proofs.incoming_findings import INCOMING_BATCH
 from tallystick.network.proofs.postings import postings_of, was_queued
@@ -126,7 +126,7 @@ class _Block:
             state, parent_ms = self._ledger.state, self._ledger.time_ms
             queues = QueueBook(state.record, parent_ms)
             day = queues.calendar(asset).day_at(parent_ms)
-            if level_of(state).binding_business_day and queues.is_closing(asset):
+            if level_in(state.record(LEVEL_KEY)).binding_business_day and queues.is_closing(asset):
                 day = queues.calendar(asset).last_closed_day(parent_ms)
             utc = self._time_ms // DAY_MS
             self._dates[asset] = utc if day is None else (date_of(day.date) - EPOCH).days
