@@ -76,6 +76,11 @@ def test_upgrade_warns_of_outdated_clients_by_subject(network: RunningNetwork) -
         assert bank.pay(network.account("bank-a"), "1.00", "USD")
         bank.history()
     assert subjects("central-bank", exits=0) == []
+    assert (
+        "not covered: regulator: it did not respond"
+        in run("network level clients --as bank-b").stdout
+    )
+    network.start_observer()
     get(network, "node", "/v1/status", network.token("bank-a"))
     get(network, "books", "/v1/status", network.token("bank-b"))
     assert subjects("bank-b", exits=1) == ["token:bank-b"]
@@ -85,7 +90,7 @@ def test_upgrade_warns_of_outdated_clients_by_subject(network: RunningNetwork) -
     assert json.loads(upgrade.stdout)["outcome"] == "settled"
     assert "bank-a (bank-a): unknown level" in upgrade.stderr
     assert "bank-b (bank-b): unknown level" in upgrade.stderr
-    assert "not covered: regulator: it did not respond" in upgrade.stderr
+    assert "not covered" not in upgrade.stderr
     assert "tallystick account replace-seed --as BANK" in upgrade.stderr
 
 

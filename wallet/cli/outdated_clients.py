@@ -26,7 +26,8 @@ def describe_clients(report: "OutdatedClients", genesis: "Genesis") -> Iterator[
     if report.since_ms is None:
         yield "no server listed its clients"
     elif not report.clients:
-        yield f"no client below level {report.level} was seen since {moment(report.since_ms)}"
+        servers = "not all servers could be checked; the others" if report.gaps else "the servers"
+        yield f"{servers} saw no client below level {report.level} since {moment(report.since_ms)}"
     else:
         yield (
             f"these clients may not understand level {report.level} "

@@ -10,7 +10,7 @@ from typing import Annotated
 
 import msgspec
 
-from tallystick.wallet.errors import NotFound, WalletError
+from tallystick.wallet.errors import Denied, NotFound, WalletError
 from tallystick.wallet.transport.endpoints import Endpoint, Endpoints, Silent
 from tallystick.wallet.transport.network_file import EndpointEntry, NetworkFile
 from tallystick.wallet.transport.responses import read_json
@@ -71,7 +71,9 @@ async def read_outdated_clients(
     )
     servers = nodes.like(entries)
     try:
-        responses = await asyncio.gather(*(_query(servers, server) for server in servers.all))
+        responses = await asyncio.gather(
+            *(_query(servers, server, server.entry in network.observers) for server in servers.all)
+        )
     finally:
         await servers.close()
     gaps = [
@@ -91,8 +93,11 @@ async def read_outdated_clients(
     return OutdatedClients(level, merged, since_ms, tuple(gaps))
 
 
-async def _query(servers: Endpoints, server: Endpoint) -> _Response | str:
-    """Return a server's response, or the reason why there is none."""
+async def _query(servers: Endpoints, server: Endpoint, is_observer: bool) -> _Response | str:
+    """Return a server's response, or the reason why there is none.
+
+    The reason is empty if an observer refuses, because observers serve only supervisors.
+    """
     try:
         return read_json(await servers.call(server, "GET", "/v1/clients"), _Response)
     except Silent:
@@ -100,7 +105,7 @@ async def _query(servers: Endpoints, server: Endpoint) -> _Response | str:
     except NotFound:
         return _OLDER_RELEASE
     except WalletError as error:
-        return error.message
+        return "" if is_observer and isinstance(error, Denied) else error.message
 
 
 def _describe_gap(response: _Response | str, level: int) -> str | None:
