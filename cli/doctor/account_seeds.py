@@ -1,27 +1,35 @@
 """Checks that banks have replaced the public seeds of their root accounts."""
 
-from typing import TYPE_CHECKING, Final
+import asyncio
+from pathlib import Path
+from typing import Final
 
 from tallystick.cli.doctor.findings import Finding, ok, unchecked_finding, warning_finding
-from tallystick.wallet.cli.wallet_factory import WalletOptions
+from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.upgrade_readiness import REPLACE_SEED_COMMAND, SEEDS_LEVEL
 from tallystick.wallet.errors import Denied, WalletError
-
-if TYPE_CHECKING:
-    from tallystick.wallet.client import Wallet
+from tallystick.wallet.transport.app_token import AppToken
+from tallystick.wallet.transport.secret_file import read_secret_text
 
 _ABOUT: Final = "root account seed"
 
 
-def diagnose_seeds(options: WalletOptions) -> list[Finding]:
+def diagnose_seeds(network: Path, token_file: Path) -> list[Finding]:
     """Return a finding for each bank whose root account the token may read."""
+
+    async def connect_and_check() -> list[Finding]:
+        is_client = token_file.suffix == ".toml"
+        token = AppToken.load(token_file) if is_client else read_secret_text(token_file).strip()
+        async with Wallet.connect(network, token=token) as wallet:
+            return await _check_readable_banks(wallet)
+
     try:
-        return options.run(_check_readable_banks, key=False)
+        return asyncio.run(connect_and_check())
     except WalletError as error:
         return [unchecked_finding(_ABOUT, error.message, error.hint)]
 
 
-async def _check_readable_banks(wallet: "Wallet") -> list[Finding]:
+async def _check_readable_banks(wallet: Wallet) -> list[Finding]:
     level = (await wallet.level()).level
     findings, refusal = [], ""
     for bank in wallet.network.genesis.participants:

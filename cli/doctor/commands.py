@@ -9,8 +9,6 @@ import typer
 from tallystick.cli.doctor.findings import Finding, Verdict
 from tallystick.cli.options import Json, settings_of
 from tallystick.cli.output import print_result
-from tallystick.wallet.cli.options import HERE
-from tallystick.wallet.cli.wallet_factory import WalletOptions
 
 DATA = Path("/var/lib/tallystick")
 """The data directory that is checked when no configuration is given."""
@@ -57,7 +55,9 @@ def doctor(
     if bank or token_file is not None:
         from tallystick.cli.doctor.account_seeds import diagnose_seeds
 
-        findings += diagnose_seeds(WalletOptions(network or HERE, bank, token_file=token_file))
+        network = network or Path("network.json")
+        folder = network if network.is_dir() else network.parent
+        findings += diagnose_seeds(network, token_file or folder / "tokens" / f"{bank}.jwt")
     elif network is not None or config is not None:
         typer.echo("Pass --as or --token-file to also check your root account's seed.", err=True)
     worst = max(finding.verdict for finding in findings)

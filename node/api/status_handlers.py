@@ -114,7 +114,7 @@ async def list_clients(request: web.Request) -> web.Response:
     if (role := reader.record(role_key(GOVERNOR))) is not None:
         holder = reader.account(ROLE.decode_own(role).holder)
         governor_bank = ParticipantId(present(holder, "the governor has no account").participant)
-    clients = request.app[CLIENT_LEVELS].list_for(request[PRINCIPAL], governor_bank)
+    clients = request.app[CLIENT_LEVELS].list_visible_clients(request[PRINCIPAL], governor_bank)
     return web.Response(text=clients.model_dump_json(), content_type="application/json")
 
 

@@ -112,7 +112,9 @@ class ClientLevels:
             bank.evicted_ms = next(iter(seen.values()))
         seen.put(key, self._now_ms(), refresh=True)
 
-    def list_for(self, principal: Principal, governor_bank: int | None) -> OutdatedClientsResponse:
+    def list_visible_clients(
+        self, principal: Principal, governor_bank: int | None
+    ) -> OutdatedClientsResponse:
         """Return the recent clients that `principal` may see, each bank's latest first.
 
         The governor's bank, and a supervisor or operator who belongs to no bank, see all of them.

@@ -33,7 +33,7 @@ RELEASED_REASONS = {
 """The numbers of the reasons in receipts that the release knows. Never extend these lists."""
 
 
-def names_in(outcome: Outcome) -> set[str]:
+def collect_names(outcome: Outcome) -> set[str]:
     reasons = {BY_NUMBER[outcome.reason].code} if outcome.reason else set()
     kind = ALL_KIND_NAMES[outcome.kind]
     return {kind, Status(outcome.status).name, Cause(outcome.cause).name, *reasons}
@@ -53,8 +53,8 @@ def test_every_addition_since_level_6_has_a_scene() -> None:
 @pytest.mark.slow
 @pytest.mark.timeout(600)
 def test_level_6_sdk_reads_and_pays_past_every_addition(tmp_path: Path) -> None:
-    if why := why_release_unavailable(COMMIT):
-        pytest.skip(why)
+    if obstacle := why_release_unavailable(COMMIT):
+        pytest.skip(obstacle)
     python = earlier_release(tmp_path, COMMIT, "0.2.0")
     with running_network(tmp_path / "network", members=1) as network:
         network.raise_to_latest_level()
@@ -66,7 +66,7 @@ def test_level_6_sdk_reads_and_pays_past_every_addition(tmp_path: Path) -> None:
         with network.blocking_wallet("bank-a") as bank:
             outcomes = [scene(network, bank, customer).receipt.outcome for scene in SCENES.values()]
         for name, outcome in zip(SCENES, outcomes, strict=True):
-            assert name in names_in(outcome)
+            assert name in collect_names(outcome)
         for account in (root, customer):
             network.fund(account, "3.00")
         wallets = network.folder / "wallets"

@@ -100,7 +100,8 @@ def test_doctor_warns_until_bank_with_two_keys_replaces_its_seed(network: Runnin
     assert "upgrade to protocol level 7" in early["do"]
     assert "NOT_AT_THIS_LEVEL" in run("account replace-seed --as bank-b", (1, 2, 4)).output
     network.raise_level(7)
-    (warning,) = seed_findings("--token-file tokens/bank-b.jwt")
+    Path("windows.jwt").write_text(network.token("bank-b") + "\r\n", "utf-16")
+    (warning,) = seed_findings("--token-file windows.jwt")
     assert warning["do"] == "tallystick account replace-seed --as bank-b"
 
     with network.blocking_wallet("bank-b") as bank:
@@ -115,8 +116,9 @@ def test_doctor_warns_until_bank_with_two_keys_replaces_its_seed(network: Runnin
 
     assert [finding["verdict"] for finding in seed_findings("--as bank-b")] == ["ok"]
     assert [finding["verdict"] for finding in seed_findings("--as bank-a")] == ["look"]
-    (unchecked,) = seed_findings("--token-file tokens/operator.jwt")
-    assert unchecked["says"].startswith("could not be checked")
+    for options in ("--token-file tokens/operator.jwt", "--as nobody"):
+        (unchecked,) = seed_findings(options)
+        assert unchecked["says"].startswith("could not be checked")
 
 
 def test_repeated_replacement_has_no_second_effect_and_survives_restart(

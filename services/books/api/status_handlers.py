@@ -168,7 +168,9 @@ async def status(request: web.Request) -> web.Response:
 async def list_clients(request: web.Request) -> web.Response:
     """Return the recent clients of an older or unknown level that the caller may see."""
     governor, _ = (await request.app[BOOKS].books.ask(current_roles))[GOVERNOR]
-    clients = request.app[CLIENT_LEVELS].list_for(request[PRINCIPAL], governor.participant)
+    clients = request.app[CLIENT_LEVELS].list_visible_clients(
+        request[PRINCIPAL], governor.participant
+    )
     return web.Response(text=clients.model_dump_json(), content_type="application/json")
 
 

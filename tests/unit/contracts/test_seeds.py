@@ -12,7 +12,7 @@ from tests.vectors.levels.scenario import Scenario
 from tests.vectors.levels.seeds import hold_splits, record_keys
 
 
-def seed_of(scenario: Scenario, account: bytes) -> bytes:
+def read_seed(scenario: Scenario, account: bytes) -> bytes:
     return scenario.play.ledger.accounts[account].seed
 
 
@@ -21,7 +21,7 @@ def test_new_seed_depends_on_old_seed_and_on_transaction() -> None:
     for entropy in (b"a" * 16, b"b" * 16):
         s = Scenario(7)
         s.expect(s.replace_seed(s.alice, seed=entropy), s.replace_seed(s.bob, seed=entropy))
-        seeds |= {entropy, seed_of(s, s.alice), seed_of(s, s.bob)}
+        seeds |= {entropy, read_seed(s, s.alice), read_seed(s, s.bob)}
     assert len(seeds) == 6
     assert {len(seed) for seed in seeds} == {16}
 
@@ -37,7 +37,7 @@ def test_controls_record_moves_unchanged_and_leaves_nothing_behind() -> None:
     before = s.controls(s.alice)
     s.expect(s.replace_seed(s.alice), s.replace_seed(s.alice), s.replace_seed(s.savings))
     assert s.controls(s.alice) == before
-    assert record_keys(s, CONTROLS) == {controls_key(s.alice, seed_of(s, s.alice))}
+    assert record_keys(s, CONTROLS) == {controls_key(s.alice, read_seed(s, s.alice))}
 
 
 def test_findings_of_the_replacing_block_are_salted_with_new_seed() -> None:
@@ -45,7 +45,7 @@ def test_findings_of_the_replacing_block_are_salted_with_new_seed() -> None:
     payments = [s.transfer(s.alice, s.bob, amount) for amount in (1, 2)]
     s.expect(payments[0], s.replace_seed(s.alice), payments[1])
     salts = [SHOWN_FINDINGS.decode(s.play.result.findings[index]).blind for index in (0, 2)]
-    assert salts == blinds_for([seed_of(s, s.alice) + s.digest(payment) for payment in payments])
+    assert salts == blinds_for([read_seed(s, s.alice) + s.digest(payment) for payment in payments])
 
 
 def test_approval_and_authorization_from_level_6_survive_replacement() -> None:
@@ -62,7 +62,7 @@ def test_approval_and_authorization_from_level_6_survive_replacement() -> None:
     )
     ends = [s.end_of(payment) for payment in (approved, unapproved, authorization)]
     assert ends == ["SETTLED", None, "SETTLED"]
-    assert record_keys(s, APPROVAL) == {approval_key(s.digest(unapproved), seed_of(s, s.alice))}
+    assert record_keys(s, APPROVAL) == {approval_key(s.digest(unapproved), read_seed(s, s.alice))}
 
 
 @pytest.mark.parametrize("replacements", [1, 20])

@@ -17,8 +17,11 @@ def principal(subject: str, bank: int | None, scope: Scope = Scope.READ_OWN) -> 
     return Principal(subject, frozenset({scope}), None if bank is None else ParticipantId(bank))
 
 
-def listed(record: ClientLevels, viewer: Principal) -> set[tuple[str, int | None]]:
-    return {(client.subject, client.level) for client in record.list_for(viewer, GOVERNOR).clients}
+def list_subjects(record: ClientLevels, viewer: Principal) -> set[tuple[str, int | None]]:
+    return {
+        (client.subject, client.level)
+        for client in record.list_visible_clients(viewer, GOVERNOR).clients
+    }
 
 
 def test_clients_state_the_newest_protocol_level() -> None:
@@ -43,7 +46,7 @@ def test_current_client_does_not_hide_outdated_client_with_same_subject() -> Non
     record, shop = ClientLevels(), principal("shop", BANK)
     for headers in ({}, {LEVEL_HEADER: "5"}, LEVEL_HEADERS):
         record.record_request(shop, headers)
-    assert listed(record, shop) == {("shop", None), ("shop", 5)}
+    assert list_subjects(record, shop) == {("shop", None), ("shop", 5)}
 
 
 @pytest.mark.parametrize(
@@ -63,14 +66,14 @@ def test_subjects_are_hidden_from_competitors(viewer: Principal, subjects: set[s
     record = ClientLevels()
     for subject, bank in (("shop", BANK), ("till", COMPETITOR), ("auditor", None)):
         record.record_request(principal(subject, bank), {})
-    assert {subject for subject, _ in listed(record, viewer)} == subjects
+    assert {subject for subject, _ in list_subjects(record, viewer)} == subjects
 
 
 def test_token_bound_to_accounts_cannot_list_clients() -> None:
     accounts = frozenset({AccountId(bytes(20))})
     customer = Principal("shop", frozenset({Scope.READ_OWN}), ParticipantId(GOVERNOR), accounts)
     with pytest.raises(Refused, match="bank's own token"):
-        ClientLevels().list_for(customer, GOVERNOR)
+        ClientLevels().list_visible_clients(customer, GOVERNOR)
 
 
 def test_client_is_listed_for_seven_days_after_its_last_request() -> None:
@@ -78,10 +81,10 @@ def test_client_is_listed_for_seven_days_after_its_last_request() -> None:
     record, shop = ClientLevels(lambda: now_s), principal("shop", BANK)
     record.record_request(shop, {})
     now_s += bounds.OUTDATED_CLIENT_AGE_MS_MAX // 1_000
-    assert listed(record, shop) == {("shop", None)}
+    assert list_subjects(record, shop) == {("shop", None)}
     now_s += 1
-    assert listed(record, shop) == set()
-    assert record.list_for(shop, GOVERNOR).since_ms == 1_001_000
+    assert list_subjects(record, shop) == set()
+    assert record.list_visible_clients(shop, GOVERNOR).since_ms == 1_001_000
 
 
 def test_one_banks_clients_cannot_displace_another_banks() -> None:
@@ -89,13 +92,13 @@ def test_one_banks_clients_cannot_displace_another_banks() -> None:
     record.record_request(principal("shop", BANK), {})
     for number in range(bounds.OUTDATED_CLIENTS_PER_BANK_MAX):
         record.record_request(principal(f"app {number}", COMPETITOR), {})
-    assert record.list_for(governor, GOVERNOR).complete
+    assert record.list_visible_clients(governor, GOVERNOR).complete
     record.record_request(principal("x" * 1_000, COMPETITOR), {})
-    subjects = {subject for subject, _ in listed(record, governor)}
+    subjects = {subject for subject, _ in list_subjects(record, governor)}
     assert len(subjects) == bounds.OUTDATED_CLIENTS_PER_BANK_MAX + 1
     assert {"shop", "x" * bounds.CLIENT_SUBJECT_LENGTH_MAX} <= subjects
-    assert not record.list_for(governor, GOVERNOR).complete
-    assert record.list_for(principal("staff", BANK), GOVERNOR).complete
+    assert not record.list_visible_clients(governor, GOVERNOR).complete
+    assert record.list_visible_clients(principal("staff", BANK), GOVERNOR).complete
 
 
 def test_truncated_response_still_names_every_bank() -> None:
@@ -103,7 +106,7 @@ def test_truncated_response_still_names_every_bank() -> None:
     for bank in banks:
         for number in range(bounds.OUTDATED_CLIENTS_PER_BANK_MAX):
             record.record_request(principal(f"app {number}", bank), {})
-    response = record.list_for(principal("staff", GOVERNOR), GOVERNOR)
+    response = record.list_visible_clients(principal("staff", GOVERNOR), GOVERNOR)
     assert len(response.clients) == bounds.OUTDATED_CLIENTS_PER_ANSWER_MAX
     assert {client.participant for client in response.clients} == set(banks)
     assert not response.complete
