@@ -158,7 +158,7 @@ class QueueBook:
         if (bank, asset) in self._opened:
             return self._opened[bank, asset].blocks(debtor, Priority.NORMAL)
         value = self._schedule(asset)
-        return value is not None and debtor in _ordered_debtors_in(value)
+        return value is not None and debtor in _decode_ordered_debtors(value)
 
     def has_room(self, bank: int, asset: str, debtor: bytes) -> bool:
         """Return whether an account of the bank can queue one more payment."""
@@ -200,7 +200,7 @@ class QueueBook:
         """Return whether payments that were due before the latest close are still queued."""
         close_ms = self.calendar(asset).last_close_ms(self._time_ms)
         value = self._schedule(asset) if close_ms else None
-        return value is not None and _oldest_ms_in(value) < close_ms
+        return value is not None and _decode_oldest_ms(value) < close_ms
 
     def phase(self, asset: str) -> Phase:
         """Return the phase of the business day. No day opens until the previous one has ended."""
@@ -232,12 +232,12 @@ def netting_record_in(value: bytes) -> NettingRecord | NettingRecord2:
 
 
 @lru_cache(maxsize=2 * bounds.ASSETS_MAX)
-def _oldest_ms_in(schedule: bytes) -> int:
+def _decode_oldest_ms(schedule: bytes) -> int:
     return min([row.oldest_ms for row in netting_record_in(schedule).debtors])
 
 
 @lru_cache(maxsize=2 * bounds.ASSETS_MAX)
-def _ordered_debtors_in(schedule: bytes) -> frozenset[bytes]:
+def _decode_ordered_debtors(schedule: bytes) -> frozenset[bytes]:
     rows = netting_record_in(schedule).debtors
     return frozenset(
         row.account for row in rows if not isinstance(row, QueuedDebtor2) or row.has_ordered

@@ -47,6 +47,8 @@ from tallystick.network.wire.reason_codes import RejectReason
 
 _CYCLE_OUTCOMES: Final = 16
 """The outcomes that are kept for cycles if a group has more payments than outcomes."""
+_ENDING_WORK_MAX: Final = 4_000
+"""The metered work for loading the payees of payments that end without settling."""
 _ROUNDS_MAX: Final = 8
 """The most turns that a debtor gets after a change, to vary its group's candidates."""
 _RECHECK_TURNS: Final = 8
@@ -81,6 +83,7 @@ class GroupPass(QueuePass):
         """The debtors that can refuse a credit, each with its number of rules."""
         self._payee_work_left = 0
         """What the current turn can still spend on payees outside its group."""
+        self._ending_work = 0
         self._waiting_for_funds: set[bytes] = set()
         """The debtors that a credit can help, including those with a blocked amount."""
         self._unchecked: list[QueueEntry] = []
@@ -223,7 +226,7 @@ class GroupPass(QueuePass):
             if not order:
                 self.is_final = False
                 continue
-            allowance = self._allowance_of(budget, group)
+            allowance = self._compute_allowance(budget, group)
             allowance = allowance._replace(outcomes=min(allowance.outcomes, outcomes_max))
             steps_left = self._steps_max - self.steps - budget.upkeep_steps
             fits = allowance.steps <= steps_left and allowance.outcomes <= self._room
@@ -235,7 +238,7 @@ class GroupPass(QueuePass):
                 self.is_final = False
         return rounds
 
-    def _allowance_of(self, budget: PassBudget, group: Queues) -> Allowance:
+    def _compute_allowance(self, budget: PassBudget, group: Queues) -> Allowance:
         payments = sum(map(len, group.values()))
         banks = {self._debtors[debtor].bank for debtor in group}
         return budget.allowance(
@@ -284,11 +287,14 @@ class GroupPass(QueuePass):
 
     def _load_payee(self, group: Queues, position: int) -> None:
         if self._payments[position].creditor not in group:
-            working, payee = self._working, self._entries[position].creditor
-            work_before = working.meter.work
-            working.controls.preload(payee)
-            rule_work = RULE_WORK * self._count_rules(payee)
-            self._payee_work_left -= working.meter.work - work_before + rule_work
+            payee = self._entries[position].creditor
+            self._payee_work_left -= self._preload(payee) + RULE_WORK * self._count_rules(payee)
+
+    def _preload(self, payee: bytes) -> int:
+        """Load a payee's controls, and return the metered work."""
+        work_before = self._working.meter.work
+        self._working.controls.preload(payee)
+        return self._working.meter.work - work_before
 
     def _choose(
         self, group: Queues, candidates: Sequence[int], steps_max: int
@@ -306,7 +312,7 @@ class GroupPass(QueuePass):
         chosen, is_exact = self._solve(group, candidates, certain, steps_max)
         funding = [position for position in chosen if position in certain]
         self.steps += PAYEE_STEPS * len(funding)
-        if refused := self._refused_among(funding):
+        if refused := self._find_refused(funding):
             certain, is_exact = set(funding) - refused, False
             chosen, _ = self._solve(group, candidates, certain, steps_max)
         return chosen, certain, is_exact
@@ -344,23 +350,23 @@ class GroupPass(QueuePass):
         outcomes_max = self._room - room_end
         for debtor in order:
             affordable = (steps_left - search.steps) // OUTCOME_STEPS
-            room = min(outcomes_max, affordable) - outcomes
-            if searched and room < min(CYCLE_PAYMENTS_MAX, outcomes_max or 1):
+            outcomes_left = min(outcomes_max, affordable) - outcomes
+            if searched and outcomes_left < min(CYCLE_PAYMENTS_MAX, outcomes_max or 1):
                 break
             searched.append(debtor)
             for cycle in search.find_cycles(debtor):
-                if len(cycle) > room or (len(cycle) == 1 and self._payee_work_left <= 0):
+                if len(cycle) > outcomes_left or (len(cycle) == 1 and self._payee_work_left <= 0):
                     break
-                room, outcomes = room - len(cycle), outcomes + len(cycle)
+                outcomes_left, outcomes = outcomes_left - len(cycle), outcomes + len(cycle)
                 if len(cycle) == 1:
                     self._load_payee(group, cycle[0])
                     self._commit(cycle, (), group)
-                elif not self._refused_among(cycle):
+                elif not self._find_refused(cycle):
                     self._commit(cycle, cycle, group)
         self.steps += search.steps
         return searched
 
-    def _refused_among(self, positions: Sequence[int]) -> set[int]:
+    def _find_refused(self, positions: Sequence[int]) -> set[int]:
         due = [self._credit(self._entries[position]) for position in positions]
         return {positions[index] for index in self._working.controls.refused_among(due)}
 
@@ -397,7 +403,7 @@ class GroupPass(QueuePass):
         start = self._working.height % (len(banks) or 1)
         for bank in banks[start:] + banks[:start]:
             for entry in by_bank[bank]:
-                if not self._try_charge_ending(bank):
+                if not self._try_charge_ending(bank, entry):
                     return
                 self._recheck(entry)
                 self.has_rechecked = True
@@ -409,12 +415,12 @@ class GroupPass(QueuePass):
         """
         queues = self._working.queues
         for bank in sorted({row.bank for row in self._debtors if row.oldest_ms < close_ms}):
-            if not self._can_end_payment_of(bank):
+            if not self._can_end_payment(bank):
                 return
             for entry in queues.entries(bank, self._asset):
                 if entry.from_ms >= close_ms:
                     continue
-                if not self._try_charge_ending(bank):
+                if not self._try_charge_ending(bank, entry):
                     return
                 payment = self._pending(entry)
                 if payment.record.height <= spared_height:
@@ -427,12 +433,13 @@ class GroupPass(QueuePass):
         rewriting_steps = 0 if bank in self.banks_rewritten else REWRITE_STEPS * self._depths[bank]
         return OUTCOME_STEPS + rewriting_steps
 
-    def _can_end_payment_of(self, bank: int) -> bool:
+    def _can_end_payment(self, bank: int) -> bool:
         return self._room > 0 and self.steps + self._ending_steps(bank) <= self._steps_max
 
-    def _try_charge_ending(self, bank: int) -> bool:
-        if not self._can_end_payment_of(bank):
+    def _try_charge_ending(self, bank: int, entry: QueueEntry) -> bool:
+        if not self._can_end_payment(bank) or self._ending_work >= _ENDING_WORK_MAX:
             return False
+        self._ending_work += self._preload(entry.creditor)
         self.steps += self._ending_steps(bank)
         self.banks_rewritten.add(bank)
         return True

@@ -63,8 +63,8 @@ def _find_stop_reason(
         return None
     priority = Priority.NORMAL if isinstance(payment, Transfer) else payment.priority
     for leg in own_legs(payment):
-        bank = _bank_of(working, leg.debtor)
-        if bank == _bank_of(working, leg.creditor):
+        bank = _find_bank(working, leg.debtor)
+        if bank == _find_bank(working, leg.creditor):
             continue
         if leg.debtor not in _stopped_accounts(working, bank, leg.asset):
             continue
@@ -94,5 +94,5 @@ def _stopped_accounts(working: WorkingSet, bank: int, asset: str) -> frozenset[b
     return accounts
 
 
-def _bank_of(working: WorkingSet, account: bytes) -> int:
+def _find_bank(working: WorkingSet, account: bytes) -> int:
     return present(working.accounts[account], "a party to a payment is missing").participant

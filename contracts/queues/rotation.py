@@ -40,10 +40,10 @@ def run_rotation(
     steps_left = budget.steps
     reports = []
     for asset in _assets_to_pass(working, records):
-        room = block.parameters.block_transactions_max - len(working.ending)
-        if room <= 0 or steps_left < budget.steps // 2:
+        outcomes_max = block.parameters.block_transactions_max - len(working.ending)
+        if outcomes_max <= 0 or steps_left < budget.steps // 2:
             break
-        run = GroupPass(working, asset, records[asset].debtors, steps_left, room)
+        run = GroupPass(working, asset, records[asset].debtors, steps_left, outcomes_max)
         ended_before = len(working.ending)
         records[asset] = _run_pass(working, asset, records[asset], run, budget)
         unsettled = len(working.ending) - ended_before - run.settled

@@ -191,23 +191,22 @@ def dollar_statement(hub: LocalHub, day: date) -> Page:
 def test_only_settled_payments_are_delivered_and_the_days_statements_add_up(net, hubs):
     b, c = hubs
     net.fund(net.account("bank-b"), "1.00", "USD")
-    netted = send(b, c, "5.00")
-    eventually(lambda: reported(b, netted), {"PDNG"})
+    netted, left = send(b, c, "5.00"), send(b, c, "70.00")
+    eventually(lambda: (reported(b, netted), reported(b, left)), ({"PDNG"}, {"PDNG"}))
     assert delivered(c) == []
     back = send(c, b, "4.00")
     eventually(lambda: (delivered(b), delivered(c)), ([back], [netted]))
     with net.blocking_wallet("central-bank") as issuer:
-        today, close_ms = datetime.now(UTC).date(), unix_ms() + 10_000
+        today, close_ms = datetime.now(UTC).date(), unix_ms() + 4_000
         day = BusinessDay(date_number(today), close_ms - 3_600_000, *[close_ms] * 3)
         # Without a following day, the calendar would run out and the date would last to midnight.
         tomorrow = date_number(today + timedelta(days=1))
         following = BusinessDay(tomorrow, close_ms + 3_600_000, *[close_ms + 86_400_000] * 3)
         assert issuer.set_calendar(issuer.plan_calendar("USD", [day, following]))
-    left = send(b, c, "70.00")  # a close leaves the payments that preceded its day
-    eventually(lambda: reported(b, left), {"PDNG", "RJCT"})
     eventually(lambda: reported(b, netted), {"PDNG", "ACSC"})
     for hub, moved, closing in ((b, [-5_00, 1_00, 4_00], 0), (c, [-4_00, 5_00], 1_00)):
         page = dollar_statement(hub, today)
         assert sorted(page.moved) == moved
         assert (page.balances["OPBD"], page.balances["CLBD"]) == (0, closing)
+    assert reported(b, left) == {"PDNG"}  # a close leaves the payments that preceded its day
     assert delivered(c) == [netted]

@@ -27,7 +27,9 @@ def extend_closing_days(
     days = tables.queues.days.c
     if connection.scalar(select(days.asset).limit(1)) is None:
         return
-    before_ms, now_ms = (_time_of(connection, tables, end) for end in (heights[0] - 1, heights[-1]))
+    before_ms, now_ms = (
+        _read_block_time(connection, tables, end) for end in (heights[0] - 1, heights[-1])
+    )
     ending = select(days.asset, days.date).where(
         days.until_ms > before_ms, days.until_ms <= now_ms + 1
     )
@@ -43,13 +45,16 @@ def extend_closing_days(
         known = [height for height in exits if height is not None]
         if len(known) < len(exits):
             _extend_day(connection, tables.queues, asset, date, close_ms, now_ms + 1)
-        elif known and (parent_ms := _time_of(connection, tables, max(known) - 1)) >= close_ms:
+        elif (
+            known
+            and (parent_ms := _read_block_time(connection, tables, max(known) - 1)) >= close_ms
+        ):
             # A date applies by the parent's time, which two blocks can share.
-            until_ms = max(parent_ms + 1, _time_of(connection, tables, max(known)))
+            until_ms = max(parent_ms + 1, _read_block_time(connection, tables, max(known)))
             _extend_day(connection, tables.queues, asset, date, close_ms, until_ms)
 
 
-def _time_of(connection: Connection, tables: Tables, height: int) -> int:
+def _read_block_time(connection: Connection, tables: Tables, height: int) -> int:
     blocks = tables.blocks.c
     return connection.scalar(select(blocks.time_ms).where(blocks.height == height)) or 0
 
