@@ -5,7 +5,14 @@ from typing import Final
 
 from tallystick.network.proofs.payment_refs import named_by, refunded
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.network.wire.transactions import Instruction, Payment, Redeem, Resolve, Transaction
+from tallystick.network.wire.transactions import (
+    Instruction,
+    Payment,
+    Redeem,
+    Resolve,
+    Transaction,
+    Transfer,
+)
 from tallystick.network.wire.transactions.instructions import InstructionOption
 from tallystick.wallet.errors import HINTS
 
@@ -34,6 +41,8 @@ _BY_REASON: Final[Mapping[RejectReason, str]] = {
     RejectReason.NOT_FUNDED: "Add funds, then send the payment again with a new id.",
     RejectReason.UNSETTLED_AT_CLOSE: "Send the payment again on the next business day, with a new "
     "id.",
+    RejectReason.BLOCKED_BY_QUEUE: "Try again, with a new id if you passed one, after the queued "
+    "payment has settled or been cancelled.",
     RejectReason.QUEUE_FULL: "`tallystick queue show` and `wallet.queue` list the queued payments.",
     **dict.fromkeys(
         (
@@ -68,6 +77,11 @@ _DECLINED_SPLIT: Final = (
     "No leg settled, because the payer cannot pay or one of the payees cannot receive at present. "
     "Contact your bank."
 )
+_OUTSIDE_BUSINESS_DAY: Final = (
+    "The business day is closed for payments from a bank's own account to another bank. "
+    "`tallystick calendar show` and `wallet.calendar` list the business days. Pay again with a new "
+    "id after the opening."
+)
 _DECLINED_ANYWAY: Final = "The id is used up. Contact your bank before you send the payment again."
 """For a payment that allowed manual review, or cannot allow it."""
 _REFUND: Final[Mapping[RejectReason, str]] = {
@@ -95,6 +109,8 @@ def advice_for(reason: RejectReason, signed: Transaction | None) -> str:
             and (signed.is_authorization or signed.options & InstructionOption.MAY_HOLD)
         ):
             return _DECLINED_ANYWAY
+    if reason is RejectReason.NOT_PERMITTED and isinstance(signed, Transfer | Payment):
+        return _OUTSIDE_BUSINESS_DAY
     if reason is RejectReason.NOT_ISSUER and isinstance(signed, Redeem):
         return "Only the issuer can redeem. Pay the units to the issuer's account first."
     return _BY_REASON.get(reason) or HINTS.get(reason, "")

@@ -15,6 +15,7 @@ from tallystick.contracts.queues.pass_budget import PassBudget
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Instruction, ReplaceKeys
+from tallystick.wallet.core.advice import advice_for
 from tests.unit.contracts.banks import Banks, business_day
 from tests.unit.contracts.ledger import key_of, reason_of
 from tests.unit.contracts.test_netting import is_valid
@@ -267,8 +268,9 @@ def test_next_day_admits_nothing_until_the_last_netting_has_ended() -> None:
     new = banks.pays(2, 1, 1)
     outcomes = banks.play(banks.funds(0, 40), new, at_ms=DAY.close_ms)
     assert reason_of(outcomes[1]) is RejectReason.AWAITING_EARLIEST_TIME
-    outcomes = banks.play(banks.ledger.pays(banks.roots[2], banks.roots[1], 1, "bank 2"))
+    outcomes = banks.play(plain := banks.ledger.pays(banks.roots[2], banks.roots[1], 1, "bank 2"))
     assert reason_of(outcomes[0]) is RejectReason.NOT_PERMITTED
+    assert "business day is closed" in advice_for(RejectReason.NOT_PERMITTED, plain)
     assert banks.balances() == [0, 40, 9]
     assert banks.settled_by() == [new.id]
 
