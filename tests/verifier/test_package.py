@@ -416,7 +416,8 @@ console.log(JSON.stringify({
   impatient: await told(customer.waitForOutcome(held, { timeoutMs: 0 })),
   cancelled: await told(customer.cancel(held)),
   cancelledAgain: await told(customer.cancel(held.id)),
-  nextAttempt: await told(customer.payRequest(text, null, { mayWait: true })),
+  lateRetry: await told(customer.payRequest(text, null, { mayWait: true })),
+  nextAttempt: await told(customer.payRequest(text, null, { mayWait: true, again: true })),
   unused: await customer.outcomeOf("never-used"),
 }));
 """
@@ -442,6 +443,7 @@ def test_a_request_is_not_paid_again_while_its_payment_is_held(
         "impatient": "unknown",
         "cancelled": ["REJECTED", "CANCELLED", False],
         "cancelledAgain": ["REJECTED", "CANCELLED", True],
+        "lateRetry": ["REJECTED", "CANCELLED", True],
         "nextAttempt": ["HELD", "A_PERSON_DECIDES", False],
         "unused": None,
     }
