@@ -7,6 +7,7 @@ import time
 import uuid
 from collections.abc import Callable, Iterator
 from datetime import UTC, date, datetime, timedelta
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -175,6 +176,10 @@ def delivered(hub: LocalHub) -> list[str]:
     return sorted(uetr for text in texts for uetr in re.findall("<UETR>(.*?)<", text))
 
 
+def has_booked(hub: LocalHub, amount: str) -> bool:
+    return any(f">{amount}<" in file.read_text() for file in hub.place("booked").glob("*.xml"))
+
+
 def dollar_statement(hub: LocalHub, day: date) -> Page:
     request = document("camt.060.001.05").replace(account_element("Acct"), "")
     hub.hand_in("request.xml", request.replace("2026-12-23", day.isoformat()).encode())
@@ -203,6 +208,11 @@ def test_only_settled_payments_are_delivered_and_the_days_statements_add_up(net,
         tomorrow = date_number(today + timedelta(days=1))
         following = BusinessDay(tomorrow, close_ms + 3_600_000, *[close_ms + 86_400_000] * 3)
         assert issuer.set_calendar(issuer.plan_calendar("USD", [day, following]))
+        eventually(lambda: issuer.calendar("USD").phase.value, "closed")
+    for hub in hubs:
+        # Once a gateway reports this credit of the next date, its books have passed the close.
+        net.fund(net.account(hub.bank), "0.37", "USD")
+        eventually(partial(has_booked, hub, "0.37"), True)
     eventually(lambda: reported(b, netted), {"PDNG", "ACSC"})
     for hub, moved, closing in ((b, [-5_00, 1_00, 4_00], 0), (c, [-4_00, 5_00], 1_00)):
         page = dollar_statement(hub, today)
