@@ -93,8 +93,8 @@ def _summarize(
     for bank in banks:
         ordered = {entry.debtor for entry in working.queues.entries(bank, asset) if entry.priority}
         for summary in working.queues.debtors(bank, asset):
-            row = previous.get(summary.account) or QueuedDebtor2(
-                *astuple(summary), last_pass=record.passes
+            row = previous.get(summary.account) or replace(
+                QueuedDebtor2(*astuple(summary)), last_pass=record.passes
             )
             rows.append(
                 replace(
