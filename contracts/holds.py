@@ -19,10 +19,10 @@ from tallystick.contracts import outcomes
 from tallystick.contracts.aml.active_limits import Limits
 from tallystick.contracts.aml.controls import Credit
 from tallystick.contracts.aml.evaluation import apply_review_rule
-from tallystick.contracts.aml.limit_release import describe_usage, release_usage
 from tallystick.contracts.authorization import meets_threshold
 from tallystick.contracts.clearance import deliver, is_debit_stopped
 from tallystick.contracts.expiry_index import schedule, unschedule
+from tallystick.contracts.limit_release import describe_usage, release_usage
 from tallystick.contracts.outcomes import Decision, held, interim, rejected
 from tallystick.contracts.queues.interbank import find_pending_stop_reason
 from tallystick.contracts.restrictions import may_recall

@@ -11,9 +11,9 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from tallystick.contracts.aml.controls import Credit
-from tallystick.contracts.aml.limit_release import describe_usage, release_usage
 from tallystick.contracts.clearance import deliver, is_debit_stopped
 from tallystick.contracts.expiry_index import schedule, unschedule
+from tallystick.contracts.limit_release import describe_usage, release_usage
 from tallystick.contracts.seeds import find_approval_key
 from tallystick.contracts.state import (
     Account,

@@ -209,7 +209,9 @@ class ScoredSubmitter:
             self._attest(self._screening_url, screened, wait_ms),
         )
         missing = len(payments) - len(own.attesters) if self._url else 0
-        unscreened = len(screened) - [*own.attesters, *network.attesters].count(screener)
+        unscreened = len(screened) - sum(
+            attester == screener for attester in (*own.attesters, *network.attesters)
+        )
         service, fault = self._url, own.fault
         if unscreened > 0 and not fault:
             service, fault = self._screening_url, network.fault or _NOT_SCREENED

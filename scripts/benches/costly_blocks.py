@@ -37,7 +37,7 @@ _NO_CHANGE: Final = {"limits": (), "tiers": (), "assets": (), "roles": ()}
 def add_backlog(crafted: CraftedLedger) -> None:
     """Leave expiries and timed payments that fall due in the measured block."""
     pairs = islice(crafted.groups(2), min(600, len(crafted.accounts)))
-    crafted.append([_authorize(crafted, *pair, MEASURED_MS - HOUR_MS) for pair in pairs])
+    crafted.append([_authorize(crafted, pair, MEASURED_MS - HOUR_MS) for pair in pairs])
     crafted.append(_queue_payments(crafted, MEASURED_MS - 1))
 
 
@@ -47,8 +47,9 @@ def _legs(crafted: CraftedLedger, payer: AccountId, *payees: AccountId) -> tuple
 
 
 def _authorize(
-    crafted: CraftedLedger, payer: AccountId, payee: AccountId, deadline_ms: int
+    crafted: CraftedLedger, pair: tuple[AccountId, ...], deadline_ms: int
 ) -> CheckedBody:
+    payer, payee = pair
     legs = _legs(crafted, payer, payee)
     return crafted.sign(tx.Instruction, payer, legs=legs, capturer=payee, settle_by_ms=deadline_ms)
 
@@ -134,7 +135,7 @@ def _build_releases(crafted: CraftedLedger) -> Bodies:
 
 def _build_voids(crafted: CraftedLedger) -> Bodies:
     pairs = list(islice(crafted.groups(2), min(600, len(crafted.accounts))))
-    bodies = [_authorize(crafted, *pair, _LATER_MS) for pair in pairs]
+    bodies = [_authorize(crafted, pair, _LATER_MS) for pair in pairs]
     crafted.append(bodies)
     for (_, payee), body in zip(pairs, bodies, strict=True):
         yield _resolve(crafted, payee, body, ResolveAction.VOID)
@@ -254,7 +255,10 @@ BUILDERS: Final[dict[type[tx.Transaction], tuple[Builder, ...]]] = {
     tx.LinkCustomer: tuple(partial(_build_links, size=size) for size in (2, 32)),
     tx.Restrict: (lambda c: (_restrict(c, holder, 1) for holder in cycle(c.accounts)),),
     tx.Seize: (_build_seizures,),
-    tx.Instruction: (_build_splits, lambda c: (_authorize(c, *p, _LATER_MS) for p in c.groups(2))),
+    tx.Instruction: (
+        _build_splits,
+        lambda c: (_authorize(c, pair, _LATER_MS) for pair in c.groups(2)),
+    ),
     tx.Resolve: (_build_releases, _build_voids),
     tx.Redeem: (lambda c: _repeat(c, tx.Redeem, asset=c.assets[0], amount_minor=1),),
     tx.ManageQueue: (_build_reorderings,),

@@ -158,7 +158,12 @@ class CraftedLedger:
 
     def sign(self, kind: type[Transaction], sender: bytes, **fields: Any) -> CheckedBody:
         """Return a signed transaction that is valid in every block of the benchmark."""
-        envelope = {"chain": self.network.chain, "lane": 0, "account": sender, "id": self.next_id()}
+        envelope: dict[str, Any] = {
+            "chain": self.network.chain,
+            "lane": 0,
+            "account": sender,
+            "id": self.next_id(),
+        }
         envelope |= {"valid_until_ms": MEASURED_MS + HOUR_MS, "payload_root": ZERO}
         secrets = fields.pop("secrets", (ROOT_SECRET if sender == self.root else CUSTOMER_SECRET,))
         body = self.checker.check(encode(self.network.signed(kind(**envelope | fields), *secrets)))

@@ -36,7 +36,8 @@ class ApiDescription:
     title: str
     description: str
     path: Mapping[str, str]
-    query: Mapping[str, str]
+    query: Mapping[str, str | tuple[str, ...]]
+    """Each query parameter's pattern, or several of which its value must match one."""
     headers: tuple[Mapping[str, object], ...] = (REQUEST_ID,)
 
 
@@ -106,7 +107,7 @@ def _parameters(route: Route, about: ApiDescription) -> list[dict[str, Any]]:
             "in": "query",
             "required": False,
             "description": meaning,
-            "schema": {"type": "string", "pattern": about.query[name]},
+            "schema": _string_schema(about.query[name]),
         }
         for name, meaning in route.query
     ]
@@ -171,3 +172,9 @@ OPENAPI: web.AppKey[bytes] = web.AppKey("openapi", bytes)
 def encode_document(document: object) -> bytes:
     """Encode an OpenAPI document as JSON."""
     return msgspec.json.encode(document)
+
+
+def _string_schema(patterns: str | tuple[str, ...]) -> dict[str, object]:
+    if isinstance(patterns, str):
+        return {"type": "string", "pattern": patterns}
+    return {"type": "string", "anyOf": [_string_schema(pattern) for pattern in patterns]}

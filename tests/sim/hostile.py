@@ -4,7 +4,7 @@ network must tolerate up to f of them.
 Each one can make valid signatures with its own vote key, but has no other validator's key.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from dataclasses import replace as changed
 from random import Random
@@ -306,7 +306,7 @@ class Overfilled:
     def take(self, transactions_max: int, work_max: int) -> list[CheckedBody]:
         return self.pool.take(4 * transactions_max, 4 * work_max)
 
-    def end_block(self, included, left_out) -> None:
+    def end_block(self, included: Sequence[CheckedBody], left_out: Sequence[CheckedBody]) -> None:
         self.pool.end_block(included, left_out)
 
 

@@ -362,7 +362,7 @@ ROUTES: tuple[Route, ...] = (
 )
 
 _PLACE = "^[0-9]{1,13}-[0-9]{1,7}$"
-_CURSOR = r"^[0-9]{1,13}-[0-9]{1,7}(\.[0-9]{1,2})?$"
+_LEG_CURSOR = r"^[0-9]{1,13}-[0-9]{1,7}\.[0-9]{1,2}$"
 _NUMBER = "^[0-9]{1,18}$"
 _MOMENT = r"^[0-9][0-9TtZz:. +-]{4,40}$"
 _ACCOUNT = "^(0x)?[0-9a-fA-F]{40}$"
@@ -377,11 +377,11 @@ _PATH: Final[Mapping[str, str]] = {
     "payee": _PAYEE,
     "table": "^(alerts|decisions)$",
 }
-_QUERY: Final[Mapping[str, str]] = {
+_QUERY: Final[Mapping[str, str | tuple[str, ...]]] = {
     MIN_HEIGHT: _NUMBER,
-    "from": f"{_CURSOR}|{_NUMBER}",
-    "before": _CURSOR,
-    "after": f"{_CURSOR}|{_ACCOUNT}",
+    "from": (f"{_PLACE}|{_NUMBER}", _LEG_CURSOR),
+    "before": (_PLACE, _LEG_CURSOR),
+    "after": (f"{_PLACE}|{_ACCOUNT}", _LEG_CURSOR),
     "older_than": _PAYEE,
     "ended": "^(true|false)$",
     "judged": "^(true|false)$",

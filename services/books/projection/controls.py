@@ -90,7 +90,8 @@ def binding_orders_position(connection: Connection, tables: Tables) -> int | Non
     upgrades = tables.controls.upgrades.c
     levels = [level.number for level in LEVELS.values() if level.binding_orders]
     first = select(func.min(upgrades.position)).where(upgrades.level.in_(levels))
-    return connection.scalar(first)
+    position: int | None = connection.scalar(first)
+    return position
 
 
 def write_controls(connection: Connection, tables: Tables, events: Sequence[ControlEvent]) -> None:

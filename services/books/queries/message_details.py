@@ -1,6 +1,6 @@
 """Adds the bank's ISO 20022 messages to query results, for the viewers who may read them."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import TypeVar
 
@@ -33,7 +33,7 @@ def with_messages(
     """Set `message` in each of these visible entries that has one."""
     if snapshot.messages is None or viewer.staff_bank is None:
         return tuple(entries)
-    owners = parties_by_account(snapshot, {it.account for it in entries if isinstance(it, Line)})
+    owners = parties_by_account(snapshot, _accounts_of_lines(entries))
     keys = [_payment_key(entry, owners) for entry in entries]
     pairs = [(entry, key) for entry, key in zip(entries, keys, strict=True) if key is not None]
     payments = [key for entry, key in pairs if not entry.is_marker]
@@ -71,7 +71,11 @@ def payment_key(id_: bytes, payer: Party, payee: Party, asset: Asset, minor: int
     return PaymentKey(id_, *sides, asset.code, minor)
 
 
-def _payment_key(entry: Line | KnownPayment, owners: dict[bytes, Party]) -> PaymentKey | None:
+def _accounts_of_lines(entries: Sequence[Line | KnownPayment]) -> set[bytes]:
+    return {entry.account for entry in entries if isinstance(entry, Line)}
+
+
+def _payment_key(entry: Line | KnownPayment, owners: Mapping[bytes, Party]) -> PaymentKey | None:
     if isinstance(entry, KnownPayment):
         payer, payee = entry.payer, entry.payee
     elif entry.other is not None and entry.paid_minor > 0:

@@ -9,7 +9,7 @@ from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
-from tallystick.network.proofs.receipts import Cause, Outcome, Status
+from tallystick.network.proofs.receipts import Cause, Outcome, Outcome2, Status
 from tallystick.network.wire.reason_codes import BY_NUMBER
 from tallystick.network.wire.transactions import (
     NO_ACCOUNT,
@@ -110,7 +110,7 @@ class Controls:
             amount = sum(leg.amount_minor for leg in movements_of(sent) if leg.asset == asset)
             if outcome.status != Status.SETTLED:
                 by_account[sent.account] -= amount
-            elif is_capture and amount:
+            elif is_capture and amount and isinstance(outcome, Outcome2):
                 by_account[sent.account] -= amount - outcome.moved_minor[0]
         return totals is not None
 

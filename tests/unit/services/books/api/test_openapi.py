@@ -27,7 +27,10 @@ def test_every_route_has_a_handler_and_a_description() -> None:
 
 def test_patterns_allow_what_the_examples_of_this_page_say() -> None:
     patterns = {
-        each["name"]: each["schema"]["pattern"] for each in operation("history")["parameters"]
+        each["name"]: "|".join(
+            option["pattern"] for option in each["schema"].get("anyOf", [each["schema"]])
+        )
+        for each in operation("history")["parameters"]
     }
     for name, example in {
         "before": "48210-17",

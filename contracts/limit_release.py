@@ -23,7 +23,9 @@ def describe_usage(working: WorkingSet, payer: bytes, assets: Iterable[str]) -> 
         return None
     account, customer = _controls_of(working, payer)
     rings = [
-        CountedRings(_sent_rings(account, asset), customer and _sent_rings(customer, asset))
+        CountedRings(
+            _sent_rings(account, asset), None if customer is None else _sent_rings(customer, asset)
+        )
         for asset in assets
     ]
     return LimitUsage(working.time_ms, tuple(rings))
