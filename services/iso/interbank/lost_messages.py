@@ -84,9 +84,9 @@ class LostMessages:
     async def recover(self) -> None:
         """Check the newly settled payments, and request the messages that are missing."""
         database, now_ms = self._books.database, self._clock_ms()
-        position = self._position
-        if position is None:
-            position = await self._books.ask(_starting_position, now_ms - FIRST_SEARCH_MS)
+        if self._position is None:
+            self._position = await self._books.ask(_starting_position, now_ms - FIRST_SEARCH_MS)
+        position: int = self._position
         has_more = True
         while has_more and len(self._missing) < MISSING_MAX:
             payments, position, has_more = await self._books.ask(self._read_page, position)

@@ -171,7 +171,9 @@ class InterbankSender:
         keys = [Key(Side.GIVEN, bank, id_) for id_ in payments]
         rows = list((await self._database.read(store.found, keys)).values())
         stored = list(filter(None, await asyncio.to_thread(store.payments_in, self._vault, rows)))
-        contents = {payment.payment: _content(message) for payment, message in stored}
+        contents: dict[bytes, Content] = {
+            payment.payment: _content(message) for payment, message in stored
+        }
         until_ms = now_ms + 2 * bounds.CLOCK_MS
         announced = [structs.replace(payment, until_ms=until_ms) for payment, _ in stored]
         results: dict[bytes, bytes | DeliveryFailure] = {}
