@@ -72,6 +72,8 @@ def _type(hint: Any) -> str:
         return " or ".join(_type(each) for each in get_args(hint) if each is not NoneType)
     if get_origin(hint) is Literal:
         return codes(map(json.dumps, get_args(hint)))
+    if get_origin(hint) is tuple and hint not in _TYPES:
+        return f"list of {_type(get_args(hint)[0])}"
     return _TYPES[hint]
 
 
