@@ -48,8 +48,9 @@ from tallystick.services.books.projection.table_generations import initialize_bo
 from tallystick.services.books.read_snapshot import Books
 from tallystick.services.books.shard import adopt_shard
 from tallystick.services.books.time_zones import zone_of
-from tallystick.services.books.web import IssuerSignIn, TokenSignIn, add_pages
+from tallystick.services.books.web import IssuerSignIn, TokenSignIn
 from tallystick.services.books.web.account_controls import USAGE
+from tallystick.services.books.web.routes import add_pages
 from tallystick.services.personal_data.vault import Vault, open_vault
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.held_error import Held

@@ -16,8 +16,9 @@ from typing import Any
 from urllib.parse import urlencode
 
 from tallystick.services.books.api.viewer_scopes import viewer_of
-from tallystick.services.books.web import IssuerSignIn, TokenSignIn, add_pages
+from tallystick.services.books.web import IssuerSignIn, TokenSignIn
 from tallystick.services.books.web.payment_form import TransactionSubmitter
+from tallystick.services.books.web.routes import add_pages
 from tests.books.ledgers import Town
 from tests.books.stage import BooksStage
 

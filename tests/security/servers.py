@@ -21,7 +21,8 @@ from tallystick.services.books.database import open_database
 from tallystick.services.books.ethereum import server as web3
 from tallystick.services.books.ethereum.rpc_handler import RpcHandler
 from tallystick.services.books.ethereum.rpc_route import ETHEREUM, ethereum_handlers
-from tallystick.services.books.web import TokenSignIn, add_pages
+from tallystick.services.books.web import TokenSignIn
+from tallystick.services.books.web.routes import add_pages
 from tallystick.services.fraud import http as fraud
 from tallystick.services.fraud.health import FraudServiceStatus as FraudProgress
 from tallystick.services.iso.api import ApiParts, make_iso_app
