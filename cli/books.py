@@ -1,6 +1,5 @@
 """The `tallystick books` commands: run, set up, rebuild, back up and restore the indexer."""
 
-import asyncio
 import json
 import sys
 from contextlib import closing
@@ -205,6 +204,8 @@ def restore(
     Before you restore, stop every service that uses the books database. If the command is
     interrupted, run it again.
     """
+    import asyncio
+
     from tallystick.cli.record_kinds import KINDS
     from tallystick.services.books.backup import restoration
     from tallystick.services.books.backup.manifest import read_manifest

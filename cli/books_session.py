@@ -1,6 +1,5 @@
 """Opens the books database and its key database for a command, and reports the command's errors."""
 
-import asyncio
 import json
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
@@ -59,6 +58,8 @@ def run_with_books(
     """Open the books database from a configuration file, apply pending migrations, and run the
     given async function on it.
     """
+    import asyncio
+
     from sqlalchemy import inspect
 
     from tallystick.services.books.config import database_url, load_config

@@ -2,7 +2,6 @@
 prove which message a payment was for.
 """
 
-import asyncio
 from collections.abc import Awaitable, Callable
 from datetime import UTC, datetime
 from pathlib import Path
@@ -130,6 +129,8 @@ def _with_gateway(config: Path, work: "Callable[[GatewayAdmin], Awaitable[T]]", 
     """Open the gateway's files and database and run `work` on them, exiting with a message on
     error.
     """
+    import asyncio
+
     from tallystick.services.iso.config import load_config
     from tallystick.services.iso.interbank.commands import open_gateway_admin
 

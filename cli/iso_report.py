@@ -2,7 +2,6 @@
 20022 messages.
 """
 
-import asyncio
 from datetime import UTC, date, datetime
 from pathlib import Path
 from typing import Annotated
@@ -49,6 +48,8 @@ def report(
     Running the command again overwrites the report files. The books service can keep running during
     this command.
     """
+    import asyncio
+
     try:
         import sqlalchemy  # noqa: F401
     except ModuleNotFoundError:

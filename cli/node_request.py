@@ -1,6 +1,5 @@
 """Helpers for commands that send a request to the running node described by a node.toml."""
 
-import asyncio
 import json
 from collections.abc import Mapping
 from pathlib import Path
@@ -27,6 +26,8 @@ def read_bearer_token(path: Path, as_json: bool) -> str:
 
 
 def _token_of_app(path: Path, as_json: bool) -> str:
+    import asyncio
+
     from tallystick.wallet.errors import BadFile
     from tallystick.wallet.transport.app_token import AppToken
 

@@ -2,7 +2,6 @@
 have refused or allowed. It never modifies a ledger.
 """
 
-import asyncio
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
@@ -155,6 +154,8 @@ def _replay_limits(
 
 
 def _in_books(config: Path, work: Callable[[Any, Any], T], *, any_format: bool) -> T:
+    import asyncio
+
     try:
         import sqlalchemy  # noqa: F401
     except ModuleNotFoundError:

@@ -2,7 +2,6 @@
 incoming payments.
 """
 
-import asyncio
 import sys
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import aclosing
@@ -268,6 +267,8 @@ async def _made(wallet: "Wallet", period: str) -> "ProvenStatement":
 
     This can take a while, because the service re-executes the period's blocks.
     """
+    import asyncio
+
     typer.echo(
         "the books service is generating proofs for this period; it will continue if you press "
         "Ctrl-C",

@@ -4,7 +4,6 @@
 options are declared in `options`.
 """
 
-import asyncio
 import warnings
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
@@ -130,6 +129,8 @@ class WalletOptions:
 
     def run(self, call: "Callable[[Wallet], Awaitable[T]]", *, key: bool) -> T:
         """Open a wallet, run `call` with it, close it, and return the result."""
+        import asyncio
+
         wallet = self.wallet(key=key)
 
         async def with_wallet() -> T:

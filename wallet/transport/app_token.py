@@ -8,7 +8,6 @@ While the identity provider is unavailable, the current token is used until it e
 and the nodes determine what a token permits.
 """
 
-import asyncio
 import time
 import tomllib
 from collections.abc import Callable
@@ -62,6 +61,8 @@ class AppToken:
             scope: Space-separated scopes to request, for a provider that grants none by default.
             clock_s: A monotonic clock in seconds, for tests.
         """
+        import asyncio
+
         self.issuer, self.client, self.scope = issuer, client, scope
         self.certificate = certificate
         self._secret, self._authority, self._clock_s = secret, authority, clock_s
