@@ -22,7 +22,6 @@ from tallystick.contracts.key_history import confirmed_authority_keys
 from tallystick.contracts.outcomes import Decision, rejected
 from tallystick.contracts.reviewers import (
     Signer,
-    is_same_customer,
     is_same_person,
     may_decide,
     may_manage,
@@ -109,11 +108,12 @@ def may_recall(
     """Return whether the sender may deny a payment that reserves `assets`, as freeze authority.
 
     From level 7, it may if one of its orders stops the payer's debits, or blocks more of such an
-    asset than the payer has available. It cannot take back a payment of its own.
+    asset than the payer has available. It cannot take back a payment of its own account. Links
+    to customers are ignored, because the bank that hosts the authority could add one.
     """
     if not working.level.binding_orders or sender_id != holder_of(working, FREEZE_AUTHORITY):
         return False
-    if is_same_customer(working, sender_id, payer_id):
+    if sender_id == payer_id:
         return False
     payer = present(working.accounts[payer_id], "the payer of a pending payment does not exist")
     return any(

@@ -314,3 +314,13 @@ def test_hit_stops_debits_once_an_account_has_no_room() -> None:
         (hit, "DECLINED"),
         (s.transfer(s.alice, s.bob, 1), "DECLINED"),
     )
+
+
+def test_hosting_bank_cannot_prevent_a_recall_by_linking_the_authority() -> None:
+    s = Scenario(7)
+    s.expect(s.assign(s.governor, "freeze-authority", s.savings))
+    authorized = s.authorize(s.alice, s.bob, FUNDS_MINOR)
+    s.run(authorized, s.link(s.alder, 1, s.alice, s.savings))
+    s.expect(s.restrict(s.savings, s.alice, NO_DEBITS, order=1))
+    s.expect(s.resolve(s.savings, authorized, ResolveAction.DENY))
+    assert s.balance(s.alice) == FUNDS_MINOR
