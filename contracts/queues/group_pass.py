@@ -27,7 +27,12 @@ from tallystick.contracts.queues.cycles import (
     CycleSearch,
     debtor_steps_max,
 )
-from tallystick.contracts.queues.groups import Queues, drop_unfundable, split_into_groups
+from tallystick.contracts.queues.groups import (
+    Queues,
+    drop_unfundable,
+    find_overtaking,
+    split_into_groups,
+)
 from tallystick.contracts.queues.netting import Obligation
 from tallystick.contracts.queues.pass_budget import (
     OUTCOME_STEPS,
@@ -327,7 +332,8 @@ class GroupPass(QueuePass):
             payee = numbers[creditor] if position in certain else len(numbers)
             payments.append(Obligation(numbers[debtor], payee, amount_minor, is_ordered))
         funds = [*(self._funds[debtor] for debtor in group), 0]
-        choice = netting.choose(funds, payments, steps_max)
+        overtaking = find_overtaking(self._payments, candidates)
+        choice = netting.choose(funds, payments, steps_max, overtaking)
         self.steps += choice.steps
         return [candidates[index] for index in choice.payments], choice.is_final
 

@@ -4,7 +4,7 @@ Like `netting`, this module knows nothing about the ledger. Its work is linear i
 payments, apart from sorting.
 """
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Container, Iterable, Mapping, Sequence
 from typing import TypeAlias
 
 from tallystick.contracts.queues.netting import SEARCH_PAYMENTS_MAX, Obligation
@@ -18,11 +18,46 @@ _Graph: TypeAlias = Mapping[int, Sequence[int]]
 def drop_unfundable(funds: Sequence[int], payments: Sequence[Obligation]) -> Queues:
     """Return the payments that their debtor could make if it received all the others that remain.
 
-    Dropping a payment lowers its creditor's ceiling, which can drop further payments.
+    Accounts that owe each other could otherwise pay any amount without having money. A payment that
+    leaves their circle must therefore also be covered by what the circle has and receives.
     """
+    queues = _drop_above_ceilings(funds, payments, ())
+    unfunded = _find_unfunded_exits(funds, payments, queues)
+    return _drop_above_ceilings(funds, payments, unfunded) if unfunded else queues
+
+
+def _find_unfunded_exits(
+    funds: Sequence[int], payments: Sequence[Obligation], queues: Queues
+) -> set[int]:
+    """Return the payments that leave a strongly connected component which cannot afford them."""
+    payees, payers = _build_graphs(payments, queues)
+    ceilings, unfunded = list(funds), set()
+    for component in map(set, _find_components(payees, payers, sorted(queues))):
+        ceiling_minor = sum([ceilings[debtor] for debtor in component])
+        for debtor in component:
+            for position in queues[debtor]:
+                _, creditor, amount_minor, _ = payments[position]
+                if creditor in component:
+                    continue
+                if amount_minor > ceiling_minor:
+                    unfunded.add(position)
+                else:
+                    ceilings[creditor] += amount_minor
+    return unfunded
+
+
+def _drop_above_ceilings(
+    funds: Sequence[int], payments: Sequence[Obligation], unfunded: Container[int]
+) -> Queues:
+    """Dropping a payment lowers its creditor's ceiling, which can drop further payments."""
     ceilings, ordered_totals = list(funds), [0] * len(funds)
     needs: dict[int, list[tuple[int, int]]] = {}
+    blocked: set[int] = set()
     for position, (debtor, creditor, amount_minor, is_ordered) in enumerate(payments):
+        if position in unfunded or debtor in blocked:
+            if is_ordered:
+                blocked.add(debtor)
+            continue
         ceilings[creditor] += amount_minor
         needs.setdefault(debtor, []).append((ordered_totals[debtor] + amount_minor, position))
         if is_ordered:
@@ -52,6 +87,36 @@ def split_into_groups(payments: Sequence[Obligation], queues: Queues) -> list[Qu
     into its strongly connected components. Otherwise a bank could join every gridlock, and
     disable its exact search, by queueing one cent to a member.
     """
+    payees, payers = _build_graphs(payments, queues)
+    neighbours = {debtor: [*payees[debtor], *payers[debtor]] for debtor in queues}
+    groups = []
+    for connected in _traverse(neighbours, sorted(queues)):
+        if sum([len(queues[debtor]) for debtor in connected]) <= SEARCH_PAYMENTS_MAX:
+            groups.append(connected)
+        else:
+            groups += _find_components(payees, payers, connected)
+    return [{debtor: queues[debtor] for debtor in sorted(group)} for group in groups]
+
+
+def find_overtaking(payments: Sequence[Obligation], candidates: Sequence[int]) -> set[int]:
+    """Return the indexes of the candidates that follow a payment of their debtor that is left out.
+
+    Releasing them first could use up the funds of a more valuable set. The result is empty if there
+    are too many candidates for the exact search. Each debtor's payments must be adjacent.
+    """
+    if len(candidates) > SEARCH_PAYMENTS_MAX:
+        return set()
+    return {
+        index
+        for index, position in enumerate(candidates)
+        if position
+        and position - 1 not in candidates
+        and payments[position - 1].debtor == payments[position].debtor
+    }
+
+
+def _build_graphs(payments: Sequence[Obligation], queues: Queues) -> tuple[_Graph, _Graph]:
+    """Return each debtor's payees and its payers, among the debtors."""
     payees = {
         debtor: sorted({payments[position].creditor for position in queue} & queues.keys())
         for debtor, queue in queues.items()
@@ -60,16 +125,13 @@ def split_into_groups(payments: Sequence[Obligation], queues: Queues) -> list[Qu
     for debtor, creditors in payees.items():
         for creditor in creditors:
             payers[creditor].append(debtor)
-    neighbours = {debtor: payees[debtor] + payers[debtor] for debtor in queues}
-    groups = []
-    for connected in _traverse(neighbours, sorted(queues)):
-        if sum([len(queues[debtor]) for debtor in connected]) <= SEARCH_PAYMENTS_MAX:
-            groups.append(connected)
-        else:
-            # This is Kosaraju's algorithm.
-            finished = [debtor for tree in _traverse(payees, connected) for debtor in tree]
-            groups += _traverse(payers, reversed(finished))
-    return [{debtor: queues[debtor] for debtor in sorted(group)} for group in groups]
+    return payees, payers
+
+
+def _find_components(payees: _Graph, payers: _Graph, debtors: Iterable[int]) -> list[list[int]]:
+    """Return the strongly connected components, each before those that it pays (Kosaraju)."""
+    finished = [debtor for tree in _traverse(payees, debtors) for debtor in tree]
+    return _traverse(payers, reversed(finished))
 
 
 def _traverse(graph: _Graph, roots: Iterable[int]) -> list[list[int]]:

@@ -15,7 +15,7 @@ A step takes about a microsecond. This module knows nothing about the ledger.
 
 from bisect import bisect_left, insort
 from collections import Counter, deque
-from collections.abc import Iterable, Sequence
+from collections.abc import Container, Iterable, Sequence
 from heapq import heapify, heappop, heappush
 from typing import Final, NamedTuple, TypeAlias
 
@@ -58,14 +58,20 @@ _Move: TypeAlias = tuple[int, int, int]
 """A normal payment as one account sees it: (amount, position, the other account)."""
 
 
-def choose(funds: Sequence[int], payments: Sequence[Obligation], steps_max: int) -> Choice:
+def choose(
+    funds: Sequence[int],
+    payments: Sequence[Obligation],
+    steps_max: int,
+    overtaking: Container[int] = (),
+) -> Choice:
     """Return a valid set of payments, given what each account can spend.
 
     Each debtor's payments must be in queue order. `steps_max` must be at least `STEPS_PER_PAYMENT`
-    for each payment.
+    for each payment. `overtaking` has the payments that follow one which the caller has left out.
+    They are not at the front of their queue, so stage 1 stops at them.
     """
     net = list(funds)
-    released = _release_fronts(net, payments)
+    released = _release_fronts(net, payments, overtaking)
     rest = _plausible(net, payments, [at for at in range(len(payments)) if at not in released])
     solver = _Solver(net, payments, rest, steps_max - 3 * len(payments))
     is_final = solver.solve()
@@ -90,13 +96,17 @@ def _positions(
     return net
 
 
-def _release_fronts(net: list[int], payments: Sequence[Obligation]) -> set[int]:
+def _release_fronts(
+    net: list[int], payments: Sequence[Obligation], overtaking: Container[int]
+) -> set[int]:
     """Settle payments one by one, strictly in queue order, and update `net`."""
     queues = {name: deque(each) for name, each in _queues(payments, range(len(payments))).items()}
     released, credited = set(), deque(queues)
     while credited:
         queue = queues.get(debtor := credited.popleft())
         while queue and payments[queue[0]].amount_minor <= net[debtor]:
+            if queue[0] in overtaking:
+                break
             released.add(at := queue.popleft())
             _, creditor, amount_minor, _ = payments[at]
             net[debtor] -= amount_minor

@@ -88,7 +88,7 @@ def test_one_way_payments_do_not_join_large_groups() -> None:
     ring = [Obligation(2, 3, 5, False), Obligation(3, 2, 5, False), Obligation(2, 0, 1, False)]
     for repeats, expected in ((10, [[0, 1, 2, 3]]), (11, [[0, 1], [2, 3]])):
         payments = pair + ring * repeats
-        groups = split_into_groups(payments, drop_unfundable([0] * 4, payments))
+        groups = split_into_groups(payments, drop_unfundable([0, 0, 1, 0], payments))
         assert sorted(map(list, groups)) == expected
 
 
@@ -141,6 +141,37 @@ def test_stuck_payments_do_not_change_what_other_banks_settle(
 
 
 @slow
+def settled_value(opening_minor: Sequence[int], payments: Payments, level: int = 7) -> int:
+    banks = Banks(opening_minor, level)
+    instructions = queue_together(banks, payments)
+    settled = {id_ for _ in range(8) for id_ in banks.settled_by()}
+    return sum(sent.legs[0].amount_minor for sent in instructions if sent.id in settled)
+
+
+@pytest.mark.parametrize(("seed", "count"), [(8, 12), (9, 20), (83, 20)])
+def test_short_queues_settle_as_much_as_at_level_6(seed: int, count: int) -> None:
+    """Dropping the front of a queue must not let a later payment take the funds of a gridlock."""
+    case = generate_case(seed, 6, count, 10)
+    values = [settled_value(case.opening_minor, case.payments, level) for level in (6, 7)]
+    assert values[1] >= values[0] > 0
+
+
+@pytest.mark.parametrize(
+    ("seed", "count", "stuck"), [(11, 20, 12), (17, 24, 8), (58, 24, 40), (79, 12, 40)]
+)
+def test_circular_debts_do_not_let_banks_without_funds_disturb_their_payees(
+    seed: int, count: int, stuck: int
+) -> None:
+    """Banks 0 and 1 have no funds but owe each other large amounts, and bank 0 pays the others."""
+    rng, case = Random(seed), generate_case(seed, 6, count, 10)
+    honest = [(debtor + 2, creditor + 2, amount) for debtor, creditor, amount in case.payments]
+    largest_minor = max(amount for _, _, amount in honest)
+    unfunded = [(0, rng.randrange(2, 8), rng.randint(2, largest_minor)) for _ in range(stuck // 2)]
+    others = [*stuck_ring(rng, (0, 1), stuck // 2), *unfunded]
+    opening_minor = [0, 0, *case.opening_minor]
+    assert settled_value(opening_minor, [*honest, *others]) == settled_value(opening_minor, honest)
+
+
 def test_queues_too_long_to_read_do_not_split_an_unrelated_gridlock() -> None:
     rng, banks = Random(0), Banks([0] * 12, 7, **SMALLEST_BUDGET)
     ring = [(debtor, (debtor + 2) % 12, 50) for debtor in range(0, 12, 2)]
