@@ -1,4 +1,4 @@
-"""Sends random mixtures of every kind of transaction at protocol level 6.
+"""Sends random mixtures of every kind of transaction at protocol levels 6 and 7.
 
 No block may halt the ledger. `Scenario.run` checks that the receipt verifier accepts every outcome,
 and that the postings explain every balance. In the end, nothing may be left pending.
@@ -15,6 +15,7 @@ from tallystick.network.wire.transactions.controls import Period, RestrictionFla
 from tallystick.network.wire.transactions.instructions import ResolveAction
 from tallystick.network.wire.transactions.queues import QueueAction
 from tests.ledger_actions import row
+from tests.vectors.levels.authority import recall
 from tests.vectors.levels.play import HOUR_MS
 from tests.vectors.levels.queues import Queueing
 from tests.vectors.levels.scenario import DAY_MS, label
@@ -155,6 +156,16 @@ class RandomRun(Queueing):
         )
         return [draw.choice(made)]
 
+    def replaces_seed(self) -> list[Transaction]:
+        holder = self.draw.choice([*self.customers, self.alder])
+        return [self.replace_seed(holder, self.draw.choice((holder, self.root_of(holder))))]
+
+    def recalls(self) -> list[Transaction]:
+        payment = self.draw.choice(self.payments[-4:])
+        instruction = self.draw.choice(self.instructions)
+        denial = self.resolve(self.authority, instruction, ResolveAction.DENY)
+        return [recall(self, self.authority, payment), denial]
+
     MOVES = {
         "pay": 4,
         "queues": 10,
@@ -169,10 +180,13 @@ class RandomRun(Queueing):
     }
 
 
-def played(seed: int, blocks: int) -> Counter[str]:
+def played(seed: int, blocks: int, upgrade_at: int | None = None) -> Counter[str]:
     """Return how often each cause and label occurred."""
     run = RandomRun(seed)
-    for _ in range(blocks):
+    for number in range(blocks):
+        if number == upgrade_at:
+            run.upgrade()
+            run.MOVES = run.MOVES | {"replaces_seed": 3, "recalls": 2}
         run.block()
     for _ in range(3):
         run.skip_to(run.now_ms + 3 * DAY_MS)
@@ -187,3 +201,9 @@ def played(seed: int, blocks: int) -> Counter[str]:
 @pytest.mark.parametrize("seed", [0, *(pytest.param(n, marks=pytest.mark.slow) for n in (1, 2, 3))])
 def test_every_outcome_verifies_and_nothing_is_left_pending(seed: int) -> None:
     assert len(played(seed, 100)) > 20
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", [4, 5])
+def test_payments_pending_at_level_6_end_after_the_upgrade(seed: int) -> None:
+    assert len(played(seed, 120, upgrade_at=30)) > 20
