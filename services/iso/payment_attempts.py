@@ -62,7 +62,7 @@ class Assignments:
     """The results of `PaymentAttempts.assign`. Messages that it omits must be passed again."""
 
     moved: list[Paid] = field(default_factory=list)
-    """Messages that now have the id of a later attempt, and are ready to be paid."""
+    """Messages that now have the id of their attempt, and are ready to be processed."""
     rejections: Verdicts = field(default_factory=dict)
 
 
@@ -99,9 +99,11 @@ class PaymentAttempts:
         for row, message in payments:
             if (attempt := attempts.get(row.number)) is None:
                 continue
+            # A message that conflicted at intake gets the first id only if that cannot be paid.
+            may_take_id = attempt.has_missed_date or attempt.id != key_of(message)
             if attempt.id == row.key:
                 result.rejections[row.number] = rejections[row.number]
-            elif attempt.holder is None and attempt.id != key_of(message):
+            elif attempt.holder is None and may_take_id:
                 if await self._move(row, message, attempt.id):
                     moved = replace(row, key=attempt.id, state=State.RELEASED, signed=None)
                     result.moved.append((moved, message))

@@ -21,6 +21,7 @@ from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.status_writer import Writer
 from tallystick.network.iso20022.values import BankTransfer, CustomerTransfer, Return
 from tallystick.network.iso20022.xml_element import Amount
+from tallystick.network.proofs.uetr_ids import attempt_ids
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.reason_codes import RejectReason
@@ -34,10 +35,11 @@ from tallystick.services.iso.duplicate_check import (
     DuplicateCheck,
     EarlierTransaction,
 )
+from tallystick.services.iso.execution_dates import value_date
 from tallystick.services.iso.file_claims import FileClaims
 from tallystick.services.iso.interbank.sender import DeliveryFailure, OutboundPayment
 from tallystick.services.iso.ledger_status import LedgerStatus
-from tallystick.services.iso.message_ids import is_payment_message, key_of
+from tallystick.services.iso.message_ids import is_payment_message, key_of, key_of_other_content
 from tallystick.services.iso.network_rules import QUEUES_LEVEL, NetworkRules
 from tallystick.services.iso.pacs008_builder import pacs008_for_order
 from tallystick.services.iso.payment_routes import Paid, Report, Route, Routing, Verdicts
@@ -53,6 +55,7 @@ from tallystick.services.iso.queue_terms import NOT_DUE
 from tallystick.services.iso.refusal_markers import Refusals
 from tallystick.services.iso.returns import Returns
 from tallystick.services.iso.screening import MessageScreening
+from tallystick.services.iso.tables import State
 from tallystick.services.iso.value_dates import ValueDates
 from tallystick.wallet.client import Wallet
 
@@ -204,13 +207,31 @@ class PaymentProcessor:
         now_ms = self._wallet.now_ms()
         if await ledger.signing.terms_for(message, currency_of(message), now_ms) is not NOT_DUE:
             return True
-        key = key_of(message)
-        if await self._database.read(store.found, [key]):
+        return await self._may_be_known(message)
+
+    async def _may_be_known(self, message: Message) -> bool:
+        """Return whether a message is stored, or its attempt's id is stored or used.
+
+        Attempts that missed an earlier date are skipped, so that a later attempt's date is checked
+        like a first one's.
+        """
+        before, first_id = self._ledger.before, key_of(message)
+        if await self._database.read(store.found, [key_of_other_content(first_id, message)]):
             return True
-        earlier = (await ledger.before.among([key])).get(key)
-        if earlier is not None and earlier.is_unknown:
-            raise OperationalError(f"cannot check a future-dated payment: {earlier.verdict.text}")
-        return earlier is not None
+        for id_ in attempt_ids(first_id):
+            row = (await self._database.read(store.found, [id_])).get(id_)
+            if row is not None and row.state is not State.ENDED:
+                return True
+            earlier = (await before.among([id_])).get(id_)
+            if earlier is not None and earlier.is_unknown and row is None:
+                why = earlier.verdict.text
+                raise OperationalError(f"cannot check a future-dated payment: {why}")
+            if earlier is None or not earlier.verdict.has_missed_date:
+                return row is not None or earlier is not None
+            missed_date = (await before.missed_dates([id_])).get(id_)
+            if missed_date is None or value_date(message) <= missed_date:
+                return True
+        return True
 
     def _has_our_signature(self, raw: bytes) -> bool:
         """Return whether a stored transaction was signed with the gateway's current key."""

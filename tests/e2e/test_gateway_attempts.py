@@ -134,6 +134,33 @@ async def test_rejected_message_is_not_the_next_attempt_after_a_restore(net, new
     assert await received(net) == before + 2_00
 
 
+async def test_later_attempt_that_is_dated_too_far_ahead_is_rejected_with_its_file(
+    net, new_office, uetr
+):
+    async def file_rejection(hub, text: str) -> str | None:
+        rejection = (await hub.hub.inbox._intake.take([text.encode()])).bad
+        return rejection and rejection.reason
+
+    office = new_office()
+    async with running(office) as hub:
+        assert await hub.answers(payment_on(uetr, -1)) == ["RJCT TM01"]
+    for folder in (new_office(), office):
+        async with running(folder) as hub:
+            assert await file_rejection(hub, payment_on(uetr, 365)) == "DT04"
+    async with running(office) as hub:
+        assert await hub.answers(payment_on(uetr, 0)) == ["ACSC"]
+        assert await hub.answers(payment_on(uetr, 365)) == ["RJCT AM05"]
+
+
+async def test_attempts_that_are_resent_in_reverse_order_keep_their_statuses(net, new_office, uetr):
+    first, second, before = payment_on(uetr, -1), payment_on(uetr, 0), await received(net)
+    async with running(new_office()) as hub:
+        assert await hub.answers(first, second) == ["ACSC", "RJCT TM01"]
+    async with running(new_office(), allow_past_dates=True) as hub:
+        assert await hub.answers(second, first) == ["ACSC", "RJCT TM01"]
+    assert await received(net) == before + 1_00
+
+
 async def test_two_restored_gateways_pay_a_later_attempt_once(net, new_office, uetr):
     before = await received(net)
     async with running(new_office()) as hub, running(new_office()) as other:
