@@ -11,6 +11,7 @@ import pytest
 from tallystick.cli.audit.query import connect
 from tallystick.network.wire.transactions.controls import RestrictionFlag
 from tallystick.node.maintenance.export.tables import TABLES
+from tallystick.node.maintenance.export.verifier import Verifier
 from tallystick.services.fraud.history.reader import HistoryOptions, read_history
 from tests.unit.node.maintenance.export.histories import (
     FIRST,
@@ -23,7 +24,7 @@ from tests.unit.node.maintenance.export.histories import (
     export,
     upgrade,
 )
-from tests.vectors.levels.play import HOUR_MS, START_MS, Play
+from tests.vectors.levels.play import HOUR_MS, START_MS, Play, genesis
 from tests.vectors.levels.queues import TIMED, Queueing
 
 DOCS = Path(__file__).parents[5] / "docs"
@@ -127,6 +128,7 @@ def deadlines(tmp_path_factory: pytest.TempPathFactory) -> Path:
         scene.queue(alice, bob, 300, priority=2, settle_by_ms=now_ms + 24 * HOUR_MS),
         (scene.queue(alice, bob, 4_000, **later), TIMED),
         scene.transfer(alice, scene.alder, 500),
+        scene.transfer(alice, scene.savings, 70, settle_by_ms=now_ms + HOUR_MS),
         (scene.transfer(alice, alice, 600, payload_root=b"n" * 32), "SAME_ACCOUNT"),
     )
     block = RestrictionFlag.BLOCK_AMOUNT
@@ -146,15 +148,42 @@ def test_only_intraday_deadlines_are_time_specific(deadlines: Path) -> None:
     with connect(deadlines) as database:
         rows = database.sql(QUERIES[4]).filter(f"bank = '{A}'").order("business_date").fetchall()
     assert rows == [
-        (FIRST, "EUR", A, 0, 321, 0, 21, 0),
-        (SECOND, "EUR", A, 10_000 - 321, 4_000, 0, 4_000, 0),
-        (THIRD, "EUR", A, 10_000 - 4_321, 0, 0, 0, 0),
+        (FIRST, "EUR", A, 0, 391, 0, 21, 0),
+        (SECOND, "EUR", A, 10_000 - 391, 4_000, 0, 4_000, 0),
+        (THIRD, "EUR", A, 10_000 - 4_391, 0, 0, 0, 0),
     ]
+
+
+@pytest.mark.slow
+def test_level_7_export_has_both_blocked_assets_after_a_seed_is_replaced(tmp_path: Path) -> None:
+    play = Play(1)
+    upgrade(play, 2, 3, 4, 5, 6, 7)
+    scene, block = Queueing(play), RestrictionFlag.BLOCK_AMOUNT
+    savings = scene.savings
+    scene.expect(
+        scene.restrict(scene.authority, savings, block, order=1, amount_minor=700),
+        scene.restrict(scene.authority, savings, block, order=1, amount_minor=8, asset="JPY"),
+    )
+    scene.skip_to(scene.now_ms + 25 * HOUR_MS)
+    scene.expect(
+        scene.replace_seed(savings),
+        scene.replace_seed(scene.alder),
+        scene.transfer(savings, scene.bob, 40),
+    )
+    scene.skip_to(scene.now_ms + 25 * HOUR_MS)
+    play.block()
+    export(tmp_path, Source(certified(play)), SECOND)
+    verifier = Verifier(tmp_path, genesis(), SECOND)
+    verifier.run()
+    assert [manifest.day for manifest in verifier.verified] == [FIRST, SECOND]
+    with connect(tmp_path) as database:
+        orders = database.execute(QUERIES[9]).fetchall()
+    assert [row[4:] for row in orders] == [("EUR", 10_000 - 40, 0, 700), ("JPY", None, None, 8)]
 
 
 def test_markers_do_not_count_as_payments(deadlines: Path) -> None:
     with connect(deadlines) as database:
-        assert database.execute(QUERIES[0]).fetchall()[0] == (FIRST, "EUR", 4, 821)
+        assert database.execute(QUERIES[0]).fetchall()[0] == (FIRST, "EUR", 5, 891)
         assert [row[3] for row in database.execute(QUERIES[8]).fetchall()] == [1]
 
 
@@ -163,7 +192,7 @@ def test_fraud_history_has_attempts_and_releases_but_no_bookkeeping(deadlines: P
     rows = [(row.payment.amount_minor, row.payment.went.name) for day in days for row in day]
     assert rows == [
         *((1, "SETTLED"), (20, "SETTLED"), (300, "SETTLED"), (4_000, "WAITS"), (500, "SETTLED")),
-        (4_000, "LET_GO"),
+        *((70, "SETTLED"), (4_000, "LET_GO")),
     ]
 
 
@@ -179,7 +208,7 @@ def test_orders_show_each_blocked_amount_once(deadlines: Path) -> None:
     with connect(deadlines) as database:
         rows = database.sql(QUERIES[9]).fetchall()
     assert [(row[2][:2], *row[4:]) for row in rows if row[-1]] == [
-        ("01", "EUR", 10_000, 0, 700),
+        ("01", "EUR", 10_070, 0, 700),
         ("02", "JPY", None, None, 8),
     ]
 
