@@ -22,7 +22,7 @@ from tallystick.services.books.read_snapshot import Books
 from tallystick.services.books.statement_proofs import prove
 from tallystick.services.books.visibility import Viewer
 from tests.books.ledgers import ALDER, BIRCH, filled_books
-from tests.unit.network.proofs.test_statement_verifier import kept
+from tests.unit.network.proofs.test_statement_verifier import Kept, kept
 
 BANK = Viewer("Alder Bank", participant=ALDER)
 
@@ -56,6 +56,22 @@ async def test_a_statement_of_any_blocks_proves_itself_and_says_what_the_books_s
         ours = {each.asset.code: (each.opening_minor, each.in_minor, each.out_minor, each.closing_minor) for each in said}  # fmt: skip
         theirs = {each.asset: (each.opening_minor, each.in_minor, each.out_minor, each.closing_minor) for each in totals_of(made)}  # fmt: skip
         assert ours == theirs
+
+
+@pytest.mark.slow
+async def test_statement_over_markers_verifies_and_counts_only_payments(database: Database) -> None:
+    ledger = Kept()
+    town, alice, first = ledger.town, ledger.alice, len(ledger.town.blocks) + 1
+    notes = b"missed-date:2026-01-05".ljust(32, b"\0"), b"n" * 32
+    markers = [town.pays(alice, alice, 7_00, "EUR", payload_root=note) for note in notes]
+    town.seal(*markers, town.pays(ledger.bob, alice, 3_00, "EUR"))
+    books = await filled_books(database, town)
+    for record in (ledger.records[-1], ledger.record()):
+        await database.write(store_proof, record)
+    proven = await prove(books, BANK, ledger.account, first, first)
+    assert verify_statement(proven, town.genesis).ok
+    turnover = {totals.asset: (totals.in_minor, totals.out_minor) for totals in totals_of(proven)}
+    assert turnover == {"EUR": (3_00, 0), "USD": (0, 0)}
 
 
 async def test_who_may_not_have_one_and_when_there_is_none(

@@ -6,13 +6,15 @@ from importlib import import_module
 from pathlib import Path
 
 import pytest
+from alembic import command
 from alembic.autogenerate import compare_metadata
+from alembic.config import Config
 from alembic.runtime.migration import MigrationContext
 from sqlalchemy import insert, inspect, select, text
 
 import tallystick.services
 from tallystick.network.wire.errors import OperationalError
-from tallystick.services.books.store import notes
+from tallystick.services.books.store import migrations, notes
 from tallystick.services.books.store.migration_runner import VERSIONS, migrate
 from tallystick.services.books.store.tables import NOTES, STORE_METADATA
 from tallystick.services.books.visibility import Viewer
@@ -42,6 +44,25 @@ async def test_the_migrations_make_the_tables_that_the_code_describes(database):
     await database.write(migrate)
     assert all(table.metadata is STORE_METADATA for table in KINDS)
     assert await database.read(differences) == []
+
+
+async def test_released_store_is_upgraded_with_its_messages(database):
+    released_heads = ("erasures", "sanctions_screening", "iso_legacy_orders", "passed1", "payees")
+    row = {"file": 1, "key": bytes(32), "name": "pacs.008.001.08", "state": 1, "came_ms": 1}
+
+    def create_released_store(connection):
+        config = Config()
+        config.set_main_option("script_location", str(Path(migrations.__file__).parent))
+        config.attributes |= {"connection": connection, "vault": None}
+        for revision in released_heads:
+            command.upgrade(config, revision)
+        connection.execute(insert(MESSAGES), row | {"people": b"", "sealed": b"message"})
+
+    await database.write(create_released_store)
+    await database.write(migrate)
+    query = select(MESSAGES.c.sealed, MESSAGES.c.end_to_end_token, MESSAGES.c.reference_token)
+    rows = await database.read(lambda connection: connection.execute(query).all())
+    assert rows == [(b"message", None, None)]
 
 
 async def test_a_second_run_changes_nothing(database):
