@@ -16,9 +16,15 @@ from tallystick.network.proofs.governance_records import Limit, latest
 from tallystick.network.proofs.receipts import INTERIM
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.network.wire.transactions import Instruction, NewLimit, Payment
+from tallystick.network.wire.transactions import NewLimit
 from tallystick.services.books.certified_block import Block
-from tallystick.services.books.projection.decoded_transactions import RawTransfer, pairs_of
+from tallystick.services.books.projection.decoded_transactions import (
+    INSTRUCTION,
+    PAYMENT,
+    TRANSFER,
+    pairs_of,
+)
+from tallystick.services.books.projection.leg_rows import legs_of
 
 NAMED_MAX: Final = 1_000
 """Maximum number of changed payments that are listed individually. All are counted."""
@@ -116,19 +122,14 @@ def _debits(block: Block) -> Iterator[tuple[bytes, bytes, bytes, str, int, int]]
     passed the limits, which includes one that was reserved or queued.
     """
     for signed, ended in pairs_of(block):
-        if isinstance(signed, RawTransfer | Payment):
-            legs = [(signed.creditor, signed.asset, signed.amount_minor)]
-        elif isinstance(signed, Instruction):
-            own = (leg for leg in signed.legs if leg.debtor == ended.account)
-            legs = [(leg.creditor, leg.asset, leg.amount_minor) for leg in own]
-        else:
+        if ended.kind not in (TRANSFER, PAYMENT, INSTRUCTION):
             continue
         is_reviewed = ended.reason == RejectReason.A_PERSON_DECIDES.number
         reason = 0 if ended.status in INTERIM and not is_reviewed else ended.reason
         totals: dict[str, tuple[bytes, int]] = {}
-        for creditor, asset, minor in legs:
-            first, total_minor = totals.get(asset, (creditor, 0))
-            totals[asset] = first, total_minor + minor
+        for leg in legs_of(signed, ended.status):
+            first, total_minor = totals.get(leg.asset, (leg.payee or b"", 0))
+            totals[leg.asset] = first, total_minor + leg.signed_minor
         for asset, (first, total_minor) in totals.items():
             yield ended.account, ended.id, first, asset, total_minor, reason
 

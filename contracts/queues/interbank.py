@@ -13,7 +13,7 @@ from tallystick.contracts.roles import bank_holder_of
 from tallystick.contracts.state import WorkingSet
 from tallystick.network.proofs.business_calendar import Phase
 from tallystick.network.proofs.governance_records import SETTLEMENT_ACCOUNT
-from tallystick.network.proofs.postings import own_legs
+from tallystick.network.proofs.payment_events import own_legs
 from tallystick.network.wire.errors import present
 from tallystick.network.wire.genesis import account_id
 from tallystick.network.wire.ids import ParticipantId

@@ -14,6 +14,7 @@ from numbers import Number
 from typing import Final, Literal, TypeAlias
 
 from tallystick.network.proofs.hex_repr import readable
+from tallystick.network.proofs.payment_events import signed_legs
 from tallystick.network.wire import money
 from tallystick.network.wire.digest import Tag
 from tallystick.network.wire.errors import Refused
@@ -23,11 +24,8 @@ from tallystick.network.wire.text_checks import has_recent_unicode, is_printable
 from tallystick.network.wire.transactions import (
     Decide,
     Instruction,
-    Leg,
-    MovesMoney,
     Resolve,
     Ruling,
-    Seize,
     Transaction,
 )
 from tallystick.network.wire.transactions.codec import decode, later_kind
@@ -147,12 +145,7 @@ def legs_in(
     The arguments are those of `payment_in`. `moved_minor` applies only to a payment with one leg,
     because several legs always settle in full. The payer of a seizure is the debited account.
     """
-    legs: tuple[Leg, ...] = ()
-    if isinstance(transaction, Instruction):
-        legs = transaction.legs
-    elif isinstance(transaction, MovesMoney | Seize):
-        payer = transaction.holder if isinstance(transaction, Seize) else transaction.account
-        legs = (Leg(payer, transaction.creditor, transaction.asset, transaction.amount_minor),)
+    legs = signed_legs(transaction)
     details = []
     for leg in legs:
         minor = leg.amount_minor if moved_minor is None or len(legs) > 1 else moved_minor

@@ -1,31 +1,14 @@
-"""Derives from a transaction and one of its outcomes what that outcome did to each account.
+"""Totals the legs of a payment event by account, as statements and the ledger's invariants need.
 
-This is the one definition that statements, verifiers and the books service share.
-
-- A payment that settles immediately debits the payer and credits the payee.
-- A held or reserved payment debits the payer when it becomes pending. Its final outcome credits
-  the payees with what moved, and the payer with the rest.
-- A queued payment moves nothing until it settles.
-- Each side of a deal posts only the legs that it pays.
+`tallystick.network.proofs.payment_events` defines what an outcome does with each leg.
 """
 
-from typing import Final, NamedTuple
+from collections import Counter
+from typing import NamedTuple
 
-from tallystick.network.proofs.receipts import INTERIM, Cause, Outcome, Outcome2, Status
-from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.network.wire.transactions import (
-    Instruction,
-    Issue,
-    Leg,
-    Payment,
-    Redeem,
-    Seize,
-    Transaction,
-    Transfer,
-)
-
-_QUEUE_CAUSES: Final = (Cause.FUNDED, Cause.DAY_CLOSED)
-_QUEUE_REASONS: Final = (RejectReason.REVOKED.number, RejectReason.NOT_FUNDED.number)
+from tallystick.network.proofs.payment_events import PaymentKind, decode_payment_event
+from tallystick.network.proofs.receipts import Cause, Outcome, Status
+from tallystick.network.wire.transactions import Transaction
 
 
 class Posting(NamedTuple):
@@ -45,55 +28,36 @@ class Posting(NamedTuple):
     """The same for its `ended` counter."""
 
 
-def own_legs(transaction: Transaction) -> tuple[Leg, ...]:
-    """Return the legs that a transaction pays from an account, if it is a payment or a seizure."""
-    if isinstance(transaction, Instruction):
-        return transaction.own_legs
-    if isinstance(transaction, Transfer | Payment | Seize):
-        debtor = transaction.holder if isinstance(transaction, Seize) else transaction.account
-        return (Leg(debtor, transaction.creditor, transaction.asset, transaction.amount_minor),)
-    return ()
-
-
-def was_queued(transaction: Transaction, outcome: Outcome) -> bool:
-    """Return whether an outcome puts a payment into its bank's queue or takes it out."""
-    if not isinstance(transaction, Instruction) or transaction.counterparty is not None:
-        return False
-    queue_end = outcome.cause in _QUEUE_CAUSES or outcome.reason in _QUEUE_REASONS
-    return outcome.status == Status.QUEUED or queue_end
-
-
 def postings_of(transaction: Transaction, outcome: Outcome) -> list[Posting]:
     """Return what `outcome` did to each account: the payer's postings first, then the payees'."""
-    settled = outcome.status == Status.SETTLED
-    if isinstance(transaction, Issue):
-        credit = Posting(transaction.creditor, transaction.asset, transaction.amount_minor)
-        return [credit] if settled else []
-    if isinstance(transaction, Redeem):
-        debit = Posting(transaction.account, transaction.asset, 0, transaction.amount_minor)
-        return [debit._replace(began=1, ended=1)] if settled else []
-    legs = own_legs(transaction)
-    interim, later = outcome.status in INTERIM, outcome.cause != Cause.TRANSACTION
-    if not legs or not (settled or interim or later):
+    event = decode_payment_event(transaction, outcome)
+    interim, later = event.waiting_for is not None, outcome.cause != Cause.TRANSACTION
+    if not event.legs or not (outcome.status == Status.SETTLED or interim or later):
         return []
-    moved = [leg.amount_minor * settled for leg in legs]
-    if settled and outcome.cause == Cause.POSTED and isinstance(outcome, Outcome2):
-        moved = list(outcome.moved_minor)
-    totals: dict[str, tuple[int, int]] = {}
-    for leg, moved_minor in zip(legs, moved, strict=True):
-        signed, paid = totals.get(leg.asset, (0, 0))
-        totals[leg.asset] = signed + leg.amount_minor, paid + moved_minor
-    seized, queued = isinstance(transaction, Seize), was_queued(transaction, outcome)
-    postings = []
-    for asset, (signed, paid) in totals.items():
-        debit = Posting(legs[0].debtor, asset, out_minor=paid)
-        if interim and not queued:
-            debit = debit._replace(out_minor=signed, reserved_minor=signed)
-        elif later and not queued:
-            debit = debit._replace(in_minor=signed - paid, out_minor=0, reserved_minor=-signed)
-        elif not (later or seized):
-            debit = debit._replace(sent_minor=paid)
-        postings.append(debit)
-    postings[0] = postings[0]._replace(began=int(interim or seized), ended=int(later or seized))
-    paid_legs = zip(legs, moved, strict=True)
-    return postings + [Posting(leg.creditor, leg.asset, paid) for leg, paid in paid_legs if paid]
+    payee_postings = [
+        Posting(leg.payee, leg.asset, leg.moved_minor)
+        for leg in event.legs
+        if leg.payee is not None and leg.moved_minor
+    ]
+    if event.kind is PaymentKind.ISSUANCE:
+        return payee_postings
+    moved, reserved = Counter[str](), Counter[str]()
+    for leg in event.legs:
+        moved[leg.asset] += leg.moved_minor
+        reserved[leg.asset] += leg.reserved_change_minor
+    # A seizure or a redemption is outside the hourly totals, so it begins and ends at once.
+    is_payment = event.kind is PaymentKind.PAYMENT
+    payer_postings = [
+        Posting(
+            event.legs[0].payer,
+            asset,
+            in_minor=max(0, -moved_minor - reserved[asset]),
+            out_minor=max(0, moved_minor + reserved[asset]),
+            sent_minor=moved_minor if is_payment and not later else 0,
+            reserved_minor=reserved[asset],
+        )
+        for asset, moved_minor in moved.items()
+    ]
+    began, ended = int(interim or not is_payment), int(later or not is_payment)
+    payer_postings[0] = payer_postings[0]._replace(began=began, ended=ended)
+    return payer_postings + payee_postings

@@ -10,6 +10,7 @@ from typing import Final, TypeAlias
 
 import structlog
 
+from tallystick.network.proofs.payment_events import own_legs, signed_legs
 from tallystick.network.wire.ids import TxDigest
 from tallystick.network.wire.transactions import Instruction, Payment, Transfer
 from tallystick.network.wire.transactions.codec import TRANSACTION
@@ -138,7 +139,7 @@ class ScoreRequestHandler:
             return {}
         now_ms, new = self._ledger_time_ms(now_ms), []
         for digest, each in payments.items():
-            legs, bank = _own_legs(each), known[each.account].bank
+            legs, bank = own_legs(each), known[each.account].bank
             asset, others = legs[0].asset, tuple(_accounts(each, True) - {each.account})
             amount_minor = sum(leg.amount_minor for leg in legs if leg.asset == asset)
             new.append(
@@ -175,7 +176,7 @@ class ScoreRequestHandler:
             ) is not None:
                 found.append(said)
                 continue
-            for leg in _own_legs(each):
+            for leg in own_legs(each):
                 # Until a payment is ordered, its position is its index in `digests`.
                 asked = self._observed(len(digests), digest, leg, known, now_ms)
                 if screened is None:
@@ -216,15 +217,8 @@ class ScoreRequestHandler:
         return self._watch.settings.current.apply(asked)
 
 
-def _own_legs(payment: _Outgoing) -> tuple[Leg, ...]:
-    """Return what the sender of a payment pays."""
-    if isinstance(payment, Instruction):
-        return payment.own_legs
-    return (Leg(payment.account, payment.creditor, payment.asset, payment.amount_minor),)
-
-
 def _accounts(payment: _Outgoing, with_counterparties: bool) -> set[bytes]:
     """Return the payer's account, and optionally those of all other parties."""
-    legs = payment.legs if isinstance(payment, Instruction) else _own_legs(payment)
+    legs = signed_legs(payment)
     others = (account for leg in legs for account in (leg.debtor, leg.creditor))
     return {payment.account, *others} if with_counterparties else {payment.account}

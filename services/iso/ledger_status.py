@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 
 from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.xml_element import Amount
-from tallystick.network.proofs.postings import own_legs
+from tallystick.network.proofs.payment_events import own_legs
 from tallystick.network.wire.errors import OperationalError, broken
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.services.books.database import Database

@@ -26,7 +26,7 @@ from tallystick.network.proofs.payment_details import (
     payment_of,
     sides_of,
 )
-from tallystick.network.proofs.postings import was_queued
+from tallystick.network.proofs.payment_events import decode_payment_event
 from tallystick.network.proofs.receipts import Receipt
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.reason_codes import RejectReason, reason_of
@@ -197,7 +197,7 @@ class Proven(Told, PaymentFields):
         signed = self._transaction
         if self.receipt is None or signed is None:
             return False
-        return was_queued(signed, self.receipt.outcome)
+        return decode_payment_event(signed, self.receipt.outcome).was_queued
 
     @property
     def advice(self) -> str:

@@ -17,8 +17,8 @@ from zoneinfo import ZoneInfo
 import msgspec
 
 from tallystick.network.proofs.outcome_checks import ended_later
+from tallystick.network.proofs.payment_events import decode_payment_event
 from tallystick.network.proofs.payment_refs import is_marker, named_by, refunded
-from tallystick.network.proofs.postings import own_legs, postings_of
 from tallystick.network.proofs.receipts import Cause, Receipt
 from tallystick.network.proofs.statement_file import totals_of
 from tallystick.network.wire.date_periods import days_of, midnight_ms
@@ -26,10 +26,8 @@ from tallystick.network.wire.errors import present
 from tallystick.network.wire.money import decimals_of
 from tallystick.network.wire.reason_codes import BY_NUMBER, RejectReason
 from tallystick.network.wire.transactions import (
-    NO_ACCOUNT,
     Instruction,
     Issue,
-    Leg,
     Redeem,
     Seize,
     Transaction,
@@ -281,31 +279,26 @@ def _leg_as_proven(
     An outcome covers only the legs that its sender pays. The payee has an entry only if it is paid.
     """
     signed, result = decode(receipt.transaction), receipt.outcome
-    postings = {(each.account, each.asset): each for each in postings_of(signed, result)}
-    leg, settled = _leg_at(signed, told.leg), isinstance(outcome, Settled)
-    debit, credit = postings.get((leg.debtor, leg.asset)), postings.get((leg.creditor, leg.asset))
-    paid_minor = 0 if credit is None else credit.in_minor
-    if isinstance(signed, Redeem) and debit is not None:
-        paid_minor = debit.out_minor
-    is_payee = account == leg.creditor and paid_minor > 0
-    if not is_payee and account != leg.debtor:
+    legs = {leg.number: leg for leg in decode_payment_event(signed, result).legs}
+    leg, settled = legs.get(told.leg), isinstance(outcome, Settled)
+    if leg is None:
+        raise Untrusted("the books service returned a leg that the receipt does not cover")
+    is_payee = account == leg.payee and leg.moved_minor > 0
+    if not is_payee and account != leg.payer:
         raise Untrusted("the books service returned another account's payment")
-    reserved = 0 if debit is None else debit.reserved_minor
-    reserved_minor = leg.amount_minor * ((reserved > 0) - (reserved < 0))
     exponent = (outcome.exponents or {}).get(leg.asset, decimals_of(leg.asset))
     reason = None if isinstance(outcome, Settled) else outcome.reason
-    amount = decimal_of(str(paid_minor or leg.amount_minor), exponent)
-    other = leg.debtor if is_payee else leg.creditor
+    amount = decimal_of(str(leg.amount_minor), exponent)
     return replace(
         told,
         place=f"{result.height}-{result.index}",
         time_ms=receipt.block.header.time_ms,
         account=account,
-        counterparty=None if isinstance(signed, Redeem) else other,
+        counterparty=leg.payer if is_payee else leg.payee,
         asset=leg.asset,
         # An unknown asset has no decimal places, so the amounts cannot be compared.
         amount=told.amount if reason is RejectReason.UNKNOWN_ASSET else amount,
-        moved=amount if is_payee else decimal_of(str(-paid_minor - reserved_minor), exponent),
+        moved=amount if is_payee else decimal_of(str(-leg.debit_minor), exponent),
         status=_status(outcome),
         reason=_reason(reason, told),
         advice="" if settled else told.advice,
@@ -314,16 +307,6 @@ def _leg_as_proven(
         side="payee" if is_payee else "payer",
         legs=outcome.legs,
     )
-
-
-def _leg_at(signed: Transaction, index: int) -> Leg:
-    """Return the leg with this index. Raise `Untrusted` unless the transaction pays such a leg."""
-    legs = signed.legs if isinstance(signed, Instruction) else own_legs(signed)
-    if isinstance(signed, Redeem):
-        legs = (Leg(signed.account, NO_ACCOUNT, signed.asset, signed.amount_minor),)
-    if index >= len(legs) or (len(legs) > 1 and legs[index].debtor != signed.account):
-        raise Untrusted("the books service returned a leg that the receipt does not cover")
-    return legs[index]
 
 
 def _payers_change(outcome: "ReceiptOutcome", was_held: bool, amount: Decimal) -> Decimal:

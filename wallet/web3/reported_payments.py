@@ -13,10 +13,10 @@ from tallystick.network.ethereum.errors import RpcError
 from tallystick.network.ethereum.hex_encoding import data_from, quantity_from
 from tallystick.network.ethereum.json_objects import ZERO_ADDRESS
 from tallystick.network.ethereum.ledger_port import LEG_STRIDE, EthereumPayment
-from tallystick.network.proofs.payment_details import legs_in
-from tallystick.network.proofs.receipts import Outcome2, Receipt, Status
+from tallystick.network.proofs.payment_events import PaymentKind, decode_payment_event
+from tallystick.network.proofs.receipts import Receipt, Status
 from tallystick.network.wire.blocks import link_of
-from tallystick.network.wire.transactions import NO_ACCOUNT, Instruction, Issue, Leg, Redeem
+from tallystick.network.wire.transactions import NO_ACCOUNT
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.wallet.errors import Untrusted
 from tallystick.wallet.web3.receipt_lookup import Place
@@ -61,12 +61,9 @@ def proven(told: ReportedPayment, receipt: Receipt | None) -> Proven:
     """Rebuild a reported payment from its verified receipt, or raise `Untrusted`."""
     if receipt is None or receipt.outcome.digest != told.digest:
         raise Untrusted(_MISMATCH)
-    outcome, header, transaction = (
-        receipt.outcome,
-        receipt.block.header,
-        decode(receipt.transaction),
-    )
-    legs, settled = _own_legs(receipt), outcome.status == Status.SETTLED
+    outcome, header = receipt.outcome, receipt.block.header
+    event = decode_payment_event(decode(receipt.transaction), outcome)
+    legs, settled = {leg.number: leg for leg in event.legs}, outcome.status == Status.SETTLED
     numbers = [each.number for each in told.legs]
     if not legs or numbers != sorted(legs.keys() & numbers):
         raise Untrusted(_MISMATCH)
@@ -75,8 +72,8 @@ def proven(told: ReportedPayment, receipt: Receipt | None) -> Proven:
         raise Untrusted("the books service reported a held payment as final")
     if settled and not told.legs:
         raise Untrusted("the books service returned a settled payment without its event")
-    shown = told.legs or [ReportedLeg(min(legs), legs[min(legs)].creditor)]
-    first, redeemed = legs[shown[0].number], isinstance(transaction, Redeem)
+    shown = told.legs or [ReportedLeg(min(legs), legs[min(legs)].payee or NO_ACCOUNT)]
+    first = legs[shown[0].number]
     payments = [
         EthereumPayment(
             digest=told.digest,
@@ -84,37 +81,21 @@ def proven(told: ReportedPayment, receipt: Receipt | None) -> Proven:
             index=outcome.index,
             link=link_of(header, receipt.block.result),
             time_ms=header.time_ms,
-            payer=told.payer or first.debtor,
-            payee=ZERO_ADDRESS if redeemed else payee,
+            payer=told.payer or first.payer,
+            payee=ZERO_ADDRESS if event.kind is PaymentKind.REDEMPTION else payee,
             asset=legs[number].asset,
             amount_minor=legs[number].amount_minor,
             settled=settled,
-            issued=isinstance(transaction, Issue),
+            issued=event.kind is PaymentKind.ISSUANCE,
             leg=number,
             reason=outcome.reason,
         )
         for number, payee in shown
     ]
-    owners: set[tuple[bytes, bytes]] = {(first.debtor, payments[0].payer)}
-    owners |= {(legs[number].creditor, payee) for number, payee in shown if not redeemed}
+    owners: set[tuple[bytes, bytes]] = {(first.payer, payments[0].payer)}
+    owners |= {(account, payee) for number, payee in shown if (account := legs[number].payee)}
     payment = replace(payments[0], further_legs=tuple(payments[1:]))
-    return Proven(payment, first.debtor, first.creditor, frozenset(owners))
-
-
-def _own_legs(receipt: Receipt) -> dict[int, Leg]:
-    """Return the legs that a receipt's transaction pays, by index, with the amounts that moved."""
-    transaction, outcome = decode(receipt.transaction), receipt.outcome
-    if isinstance(transaction, Redeem):
-        return {
-            0: Leg(transaction.account, NO_ACCOUNT, transaction.asset, transaction.amount_minor)
-        }
-    moved = outcome.moved_minor if isinstance(outcome, Outcome2) else ()
-    other = transaction.counterparty if isinstance(transaction, Instruction) else None
-    return {
-        number: Leg(leg.payer, leg.payee, leg.asset, moved[number] if moved else leg.amount_minor)
-        for number, leg in enumerate(legs_in(transaction, {}))
-        if leg.payer != other
-    }
+    return Proven(payment, first.payer, first.payee or NO_ACCOUNT, frozenset(owners))
 
 
 def of_receipt(document: Any) -> ReportedPayment:

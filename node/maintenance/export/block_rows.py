@@ -1,8 +1,8 @@
 """Derives the rows that one executed block contributes to an export."""
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping
 from functools import cache
-from typing import Final, NamedTuple
+from typing import Final
 
 import msgspec
 
@@ -14,9 +14,10 @@ from tallystick.contracts.protocol_levels import LEVEL_KEY, level_in
 from tallystick.contracts.queue_book import QueueBook
 from tallystick.network.proofs.aml_findings import DAY_S, DECISIONS, SHOWN_FINDINGS
 from tallystick.network.proofs.incoming_findings import INCOMING_BATCH
-from tallystick.network.proofs.postings import postings_of, was_queued
+from tallystick.network.proofs.payment_events import PaymentKind, decode_payment_event
+from tallystick.network.proofs.postings import postings_of
 from tallystick.network.proofs.quorum_certificates import Certificate
-from tallystick.network.proofs.receipts import OUTCOME, Cause, Outcome, Outcome2, Status
+from tallystick.network.proofs.receipts import OUTCOME, Cause, Status
 from tallystick.network.wire.blocks import HEADER, RESULT
 from tallystick.network.wire.codec import Codec
 from tallystick.network.wire.json_codec import to_readable
@@ -24,10 +25,7 @@ from tallystick.network.wire.reason_codes import BY_NUMBER
 from tallystick.network.wire.transactions import (
     Envelope,
     Instruction,
-    Issue,
     Payment,
-    Redeem,
-    Seize,
     Transaction,
     Transfer,
 )
@@ -52,14 +50,6 @@ _FIXED_MEASURES: Final = {
     R04: "sent_amount",
     R28: "fraud_score",
 }
-
-
-class _Leg(NamedTuple):
-    number: int
-    payer: bytes | None
-    payee: bytes | None
-    asset: str
-    amount_minor: int
 
 
 @cache
@@ -151,7 +141,9 @@ class _Block:
         netting_step = None
         for transaction, outcome in zip(about, self._outcomes, strict=True):
             step = index = outcome.index
-            queued, digest = was_queued(transaction, outcome), outcome.digest.hex()
+            event = decode_payment_event(transaction, outcome)
+            queued, digest = event.was_queued, outcome.digest.hex()
+            has_payer = event.kind is not PaymentKind.ISSUANCE
             if queued and outcome.status == Status.SETTLED:
                 step = netting_step = index if netting_step is None else netting_step
             result = (
@@ -161,10 +153,10 @@ class _Block:
             payments += [
                 (
                     height, index, leg.number, step, self._time_ms, self._business_date(leg.asset),
-                    digest, _KINDS[outcome.kind], *party(leg.payer), *party(leg.payee), leg.asset,
-                    leg.amount_minor, _moved_minor(leg, outcome), *result,
+                    digest, _KINDS[outcome.kind], *party(leg.payer if has_payer else None),
+                    *party(leg.payee), leg.asset, leg.signed_minor, leg.moved_minor, *result,
                 )
-                for leg in _legs(transaction)
+                for leg in event.legs
             ]  # fmt: skip
             for at, each in enumerate(postings_of(transaction, outcome)):
                 if each.in_minor or each.out_minor or each.reserved_minor:
@@ -221,28 +213,6 @@ def _details(transaction: Transaction) -> str | None:
     fields = to_readable(transaction)
     own = {name: value for name, value in fields.items() if name not in _NOT_DETAILS}
     return msgspec.json.encode(own).decode()
-
-
-def _legs(transaction: Transaction) -> Sequence[_Leg]:
-    """Return the legs that a transaction's outcomes move: for a deal, only the sender's."""
-    if isinstance(transaction, Instruction):
-        return [
-            _Leg(number, leg.debtor, leg.creditor, leg.asset, leg.amount_minor)
-            for number, leg in enumerate(transaction.legs)
-            if leg.debtor == transaction.account
-        ]
-    if not isinstance(transaction, Transfer | Payment | Issue | Seize | Redeem):
-        return ()
-    debtor = transaction.holder if isinstance(transaction, Seize) else transaction.account
-    payer = None if isinstance(transaction, Issue) else debtor
-    payee = None if isinstance(transaction, Redeem) else transaction.creditor
-    return [_Leg(0, payer, payee, transaction.asset, transaction.amount_minor)]
-
-
-def _moved_minor(leg: _Leg, outcome: Outcome) -> int:
-    if outcome.status != Status.SETTLED:
-        return 0
-    return outcome.moved_minor[leg.number] if isinstance(outcome, Outcome2) else leg.amount_minor
 
 
 def _terms(transaction: Transaction) -> tuple[int, bool, int | None]:

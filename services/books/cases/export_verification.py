@@ -15,16 +15,13 @@ from typing import Final
 import msgspec
 
 from tallystick.network.proofs.json_format import receipt_from_bytes
-from tallystick.network.proofs.postings import postings_of
-from tallystick.network.proofs.receipts import Outcome, Receipt, Status
+from tallystick.network.proofs.payment_events import decode_payment_event
+from tallystick.network.proofs.receipts import Receipt, Status
 from tallystick.network.proofs.verification_result import Check
 from tallystick.network.proofs.verifier import Verifier
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.genesis import Genesis, genesis_hash
-from tallystick.network.wire.transactions import MovesMoney
 from tallystick.network.wire.transactions.codec import decode
-from tallystick.network.wire.transactions.controls import Seize
-from tallystick.network.wire.transactions.instructions import Instruction
 
 FORMAT: Final = 1
 MANIFEST_FILE: Final = "manifest.json"
@@ -216,40 +213,16 @@ def _proven(receipt: Receipt) -> Iterator[_Payment]:
         asset=None,
         amount_minor=None,
     )
-    legs: list[tuple[bytes, bytes, str, int]] = []
-    if isinstance(transaction, Instruction):
-        legs = _instruction_legs(transaction, outcome)
-    elif isinstance(transaction, MovesMoney | Seize):
-        debtor = transaction.holder if isinstance(transaction, Seize) else outcome.account
-        legs = [(debtor, transaction.creditor, transaction.asset, transaction.amount_minor)]
-    for debtor, creditor, asset, minor in legs:
-        parties = {"payer": _Party(debtor.hex()), "payee": _Party(creditor.hex())}
-        yield msgspec.structs.replace(bare, asset=asset, amount_minor=str(minor), **parties)
+    for leg in decode_payment_event(transaction, outcome).legs:
+        if leg.payee is not None:
+            yield msgspec.structs.replace(
+                bare,
+                payer=_Party(leg.payer.hex()),
+                payee=_Party(leg.payee.hex()),
+                asset=leg.asset,
+                amount_minor=str(leg.amount_minor),
+            )
     yield bare
-
-
-def _instruction_legs(
-    instruction: Instruction, outcome: Outcome
-) -> list[tuple[bytes, bytes, str, int]]:
-    """Return (payer, payee, asset, amount) of the legs that an outcome covers.
-
-    A settled leg has the amount that moved, which after a partial capture is less than was signed.
-    The other side of a deal has its own outcome.
-    """
-    paid_minor = {
-        (posting.account, posting.asset): posting.in_minor
-        for posting in postings_of(instruction, outcome)
-    }
-    is_settled = outcome.status == Status.SETTLED
-    return [
-        (
-            leg.debtor,
-            leg.creditor,
-            leg.asset,
-            paid_minor.get((leg.creditor, leg.asset), 0) if is_settled else leg.amount_minor,
-        )
-        for leg in instruction.own_legs
-    ]
 
 
 def _require_small(path: Path, files: int, size: int) -> None:

@@ -1,8 +1,7 @@
 """Builds the rows of every outcome other than a settled plain payment, one leg at a time.
 
-`postings_of` defines what an outcome does to each account. This module only divides that among the
-legs. The payer has an entry for every outcome of a leg, even one that moves nothing. The payee has
-an entry only when the leg pays.
+`decode_payment_event` defines what an outcome does with each leg. The payer has an entry for every
+outcome of a leg, even one that moves nothing. The payee has an entry only when the leg pays.
 """
 
 from collections import Counter
@@ -11,10 +10,16 @@ from itertools import groupby
 from typing import Any, Final, NamedTuple
 
 from tallystick.contracts.aml.measures.definition import Attempt
+from tallystick.network.proofs.payment_events import (
+    LegEffect,
+    PaymentEvent,
+    decode_legs,
+    decode_payment_event,
+)
 from tallystick.network.proofs.payment_refs import named_by
-from tallystick.network.proofs.postings import Posting, postings_of, was_queued
-from tallystick.network.proofs.receipts import INTERIM, OUTCOME, Outcome, Status
+from tallystick.network.proofs.receipts import INTERIM, OUTCOME, Status
 from tallystick.network.wire.errors import present
+from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import (
     Attest,
@@ -22,16 +27,12 @@ from tallystick.network.wire.transactions import (
     ChangePolicy,
     Decide,
     Instruction,
-    Issue,
     LinkCustomer,
-    Payment,
     RaiseLevel,
-    Redeem,
     ReplaceKeys,
     Resolve,
     Restrict,
     Seize,
-    Transfer,
 )
 from tallystick.network.wire.transactions.queues import ExtendDay, ManageQueue, SetCalendar
 from tallystick.services.books.certified_block import Block
@@ -53,11 +54,11 @@ from tallystick.services.books.projection.controls import (
 from tallystick.services.books.projection.decoded_transactions import (
     ISSUE,
     REDEEM,
+    TRANSFER,
     RawOutcome,
     RawTransfer,
     notable_findings,
 )
-from tallystick.services.books.projection.pending import state_of
 from tallystick.services.books.projection.row_batch import RowBatch, enter
 from tallystick.services.books.projection.writer_cache import NO_ASSET, WriterCache
 from tallystick.services.books.tables import id_ends
@@ -65,60 +66,17 @@ from tallystick.services.books.tables import id_ends
 _SETTLED: Final = int(Status.SETTLED)
 
 
-class LegRow(NamedTuple):
-    """One leg that a transaction's sender pays, and what one outcome did with it."""
-
-    number: int
-    payer: bytes
-    payee: bytes | None
-    """None for a redemption."""
-    asset: str
-    amount_minor: int
-    paid_minor: int = 0
-    payer_minor: int = 0
-    """The change in the payer's available balance."""
-
-
-def legs_of(transaction: Any, status: int) -> list[LegRow]:
+def legs_of(transaction: Any, status: int) -> Sequence[LegEffect]:
     """Return the legs that get a row, without their effects.
 
     A rejected seizure has none, because its row in the holder's history would tip off the holder.
     """
-    sender = transaction.account
-    if isinstance(transaction, Instruction):
-        return [
-            LegRow(number, sender, leg.creditor, leg.asset, leg.amount_minor)
-            for number, leg in enumerate(transaction.legs)
-            if leg.debtor == sender
-        ]
-    if isinstance(transaction, Redeem):
-        return [LegRow(0, sender, None, transaction.asset, transaction.amount_minor)]
-    if isinstance(transaction, Seize) and status == _SETTLED:
-        sender = transaction.holder
-    elif not isinstance(transaction, RawTransfer | Transfer | Payment | Issue):
-        return []
-    return [LegRow(0, sender, transaction.creditor, transaction.asset, transaction.amount_minor)]
-
-
-def _with_effects(kind: int, legs: list[LegRow], postings: Sequence[Posting]) -> list[LegRow]:
-    """Divide an outcome's postings among its legs. A payee appears only once per asset."""
-    if not postings:
-        return legs
-    first = postings[0]
-    if kind in (ISSUE, REDEEM):
-        paid_minor = first.in_minor + first.out_minor
-        return [legs[0]._replace(paid_minor=paid_minor, payer_minor=-first.out_minor)]
-    posted: dict[tuple[bytes | None, str], Posting] = {(p.account, p.asset): p for p in postings}
-    found = []
-    for leg in legs:
-        credit, reserved = (
-            posted.get((leg.payee, leg.asset)),
-            posted[leg.payer, leg.asset].reserved_minor,
-        )
-        paid_minor = 0 if credit is None else credit.in_minor
-        reserved_minor = leg.amount_minor * ((reserved > 0) - (reserved < 0))
-        found.append(leg._replace(paid_minor=paid_minor, payer_minor=-paid_minor - reserved_minor))
-    return found
+    if isinstance(transaction, RawTransfer):
+        payer, payee = AccountId(transaction.account), AccountId(transaction.creditor)
+        return (LegEffect(0, payer, payee, transaction.asset, transaction.amount_minor),)
+    if isinstance(transaction, Seize) and status != _SETTLED:
+        return ()
+    return decode_legs(transaction)
 
 
 class _Ending(NamedTuple):
@@ -127,7 +85,7 @@ class _Ending(NamedTuple):
     at: int
     transaction: Any
     ended: RawOutcome
-    legs: list[LegRow]
+    legs: Sequence[LegEffect]
     is_netted: bool
 
 
@@ -143,8 +101,9 @@ class BlockRows:
     def write(self, at: int, transaction: Any, ended: RawOutcome) -> None:
         """Add the rows for a transaction of this block."""
         legs = legs_of(transaction, ended.status)
-        if legs and ended.status != Status.REJECTED:
-            legs = _with_effects(ended.kind, legs, postings_of(transaction, self._outcome(at)))
+        # A transfer gets here only if it did not settle, and then it has no effect.
+        if legs and ended.kind != TRANSFER and ended.status != Status.REJECTED:
+            legs = self._decode_event(at, transaction).legs
         self.sheet.moves += self._write_legs(at, transaction, ended, legs)
         if not legs or isinstance(transaction, Seize):
             self._write_sender(at, len(legs), transaction, ended)
@@ -171,25 +130,26 @@ class BlockRows:
             step = list(group)
             for leg in (leg for each in step for leg in each.legs if is_netted):
                 payee = accounts[present(leg.payee, "a queued payment has no payee")][0]
-                self._advance[payee, existing[leg.asset]] += leg.paid_minor
+                self._advance[payee, existing[leg.asset]] += leg.moved_minor
             moves = [move for each in step for move in self._write_legs(*each[:4])]
             self.sheet.moves += [NettingPass(self._quarter, moves)] if is_netted else moves
             self.sheet.pending.ends += [(each.ended.digest, each.at) for each in step]
             self._advance.clear()
 
-    def _outcome(self, at: int) -> Outcome:
-        return OUTCOME.decode_own(self.block.outcomes[at & INDEX_MAX])
+    def _decode_event(self, at: int, transaction: Any) -> PaymentEvent:
+        outcome = OUTCOME.decode_own(self.block.outcomes[at & INDEX_MAX])
+        return decode_payment_event(transaction, outcome)
 
     def _ending(self, at: int, ended: RawOutcome) -> _Ending:
-        transaction, outcome = self.sheet.pending.transactions[ended.digest], self._outcome(at)
-        postings = postings_of(transaction, outcome)
-        legs = _with_effects(ended.kind, legs_of(transaction, ended.status), postings)
-        if is_queued := was_queued(transaction, outcome):
+        transaction = self.sheet.pending.transactions[ended.digest]
+        event = self._decode_event(at, transaction)
+        if event.was_queued:
             self.sheet.queues.removed[ended.digest] = self.block.header.height
-        return _Ending(at, transaction, ended, legs, is_queued and ended.status == _SETTLED)
+        is_netted = event.was_queued and ended.status == _SETTLED
+        return _Ending(at, transaction, ended, event.legs, is_netted)
 
     def _write_legs(
-        self, at: int, transaction: Any, ended: RawOutcome, legs: Sequence[LegRow]
+        self, at: int, transaction: Any, ended: RawOutcome, legs: Sequence[LegEffect]
     ) -> list[Move]:
         """Add a payment row and the entries for each leg. Return what counts as interbank flow."""
         if not legs:
@@ -202,15 +162,13 @@ class BlockRows:
         for leg in legs:
             payer, payer_bank = carried.accounts[leg.payer]
             payee, payee_bank = (None, None) if leg.payee is None else carried.accounts[leg.payee]
-            held, minor = (
-                carried.existing.get(leg.asset, NO_ASSET),
-                leg.paid_minor or leg.amount_minor,
-            )
+            held, minor = carried.existing.get(leg.asset, NO_ASSET), leg.amount_minor
+            payer_minor = 0 if kind == ISSUE else -leg.debit_minor
             if not (settled and kind == ISSUE):
-                self._enter((payer, held, at, 2 * leg.number), payee, leg.payer_minor)
-            if payee is not None and leg.paid_minor:
+                self._enter((payer, held, at, 2 * leg.number), payee, payer_minor)
+            if payee is not None and leg.moved_minor:
                 other = None if kind == ISSUE else payer
-                self._enter((payee, held, at, 2 * leg.number + 1), other, leg.paid_minor)
+                self._enter((payee, held, at, 2 * leg.number + 1), other, leg.moved_minor)
             if settled and kind in (ISSUE, REDEEM):
                 bank = payee_bank if kind == ISSUE else payer_bank
                 key = self._quarter, present(bank, "money moved in an account without a bank"), held
@@ -219,7 +177,7 @@ class BlockRows:
                 timed = has_deadline and payee_bank not in (None, payer_bank)
                 moves.append((self._quarter, payer_bank, payee_bank, held, minor, reason, timed))
             paid = payer, payee, carried.codes[leg.asset], minor
-            sheet.payments.append((at, leg.number, kind, *paid, *outcome, findings, named, leg.payer_minor))  # fmt: skip
+            sheet.payments.append((at, leg.number, kind, *paid, *outcome, findings, named, payer_minor))  # fmt: skip
             findings = None
         return moves
 
@@ -271,10 +229,13 @@ class BlockRows:
         if isinstance(transaction, SetCalendar | ExtendDay):
             self.sheet.calendars.append(CalendarChange(at, self.block.header.time_ms, transaction))
 
-    def _begin(self, at: int, transaction: Any, ended: RawOutcome, legs: Sequence[LegRow]) -> None:
+    def _begin(
+        self, at: int, transaction: Any, ended: RawOutcome, legs: Sequence[LegEffect]
+    ) -> None:
         """Add the rows for a payment that becomes pending."""
         accounts, pending = self.carried.accounts, self.sheet.pending
-        state, named = state_of(ended.status, ended.reason), named_by(transaction) or None
+        waiting_for = self._decode_event(at, transaction).waiting_for
+        state, named = present(waiting_for, "the outcome is final"), named_by(transaction) or None
         is_instruction = isinstance(transaction, Instruction)
         until_ms = transaction.settle_by_ms if is_instruction else transaction.valid_until_ms
         pending.begin(at, ended.digest, state, transaction, self.block.bodies[at & INDEX_MAX])
@@ -292,7 +253,7 @@ class BlockRows:
         at: int,
         transaction: Any,
         ended: RawOutcome,
-        legs: Sequence[LegRow],
+        legs: Sequence[LegEffect],
         sources: frozenset[int],
     ) -> None:
         """Record a screening hit, which blocks the payment's amount in each screened asset."""

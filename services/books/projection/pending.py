@@ -5,14 +5,12 @@ The signed bytes are stored, because the block in which a payment ends contains 
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Final, TypeVar
+from typing import Any, TypeVar
 
 from sqlalchemy import Connection, bindparam, literal_column, select, update
 
 from tallystick.network.proofs.payment_refs import named_by
 from tallystick.network.proofs.pending_records import PendingState, deal_key
-from tallystick.network.proofs.receipts import Status
-from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Instruction, Transaction, all_parties
 from tallystick.network.wire.transactions.codec import decode_canonical
 from tallystick.services.books.cursor import INDEX_BITS
@@ -21,18 +19,6 @@ from tallystick.services.books.projection.writer_cache import LOOKUP_BATCH
 from tallystick.services.books.tables import Number, Tables
 
 T = TypeVar("T")
-
-_STATES: Final = {
-    RejectReason.AWAITING_CAPTURE.number: PendingState.CAPTURE,
-    RejectReason.AWAITING_COUNTERPARTY.number: PendingState.COUNTERPARTY,
-}
-
-
-def state_of(status: int, reason: int) -> PendingState:
-    """Return what a payment with this interim outcome is waiting for."""
-    if status == Status.QUEUED:
-        return PendingState.QUEUED
-    return _STATES.get(reason, PendingState.REVIEW)
 
 
 @dataclass(slots=True)
