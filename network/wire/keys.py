@@ -15,8 +15,6 @@ from typing import Final
 from coincurve._libsecp256k1 import ffi, lib  # type: ignore[import-not-found]  # a C module
 from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
-from nacl.bindings import crypto_sign_open
-from nacl.exceptions import BadSignatureError
 
 from tallystick.network.wire import bounds
 
@@ -130,6 +128,10 @@ def verify_vote(key32: bytes, message: bytes, signature64: bytes) -> bool:
     key = _vote_key(key32)
     if key is None or len(signature64) != 64:
         return False
+    # Imported here because PyNaCl adds about 20 modules to the start of every command.
+    from nacl.bindings import crypto_sign_open
+    from nacl.exceptions import BadSignatureError
+
     try:
         crypto_sign_open(signature64 + message, key32)
     except BadSignatureError:
