@@ -1,65 +1,37 @@
 """A pytest plugin that runs four real validators in the test process, on loopback, with real TLS,
 LevelDB and consensus.
 
-    pytest_plugins = ["tallystick.testing"]          # in conftest.py
+    pytest_plugins = ["tallystick.testing"]            # in conftest.py
 
-    def test_rent_is_paid(tallystick_network):       # in a test
-        with tallystick_network.blocking_wallet("bank-a") as bank:
-            tallystick_network.fund(bank.account, "100.00", "USD")
-            outcome = bank.pay(tallystick_network.account("bank-b"), "12.50", "USD")
+    def test_rent_is_paid(tallystick_latest_network):  # in a test
+        network = tallystick_latest_network
+        with network.blocking_wallet("bank-a") as bank:
+            network.fund(bank.account, "100.00", "USD")
+            outcome = bank.pay(network.account("bank-b"), "12.50", "USD")
             assert isinstance(outcome, Settled)
 
 Nothing is mocked. The participants are central-bank, which issues USD and EUR, and bank-a to
 bank-d. Each has a root account of tier 3 that starts empty. The fixture's network is shared by the
 whole test session; use `running_network` for a separate one. Either is ready to settle payments as
-soon as you get it. Only the fixture requires pytest.
+soon as you get it. Only the fixtures require pytest.
 """
 
-import asyncio
 import itertools
-import logging
 import os
 import socket
-import threading
 import time
-from collections.abc import Callable, Coroutine, Iterator
-from contextlib import contextmanager, suppress
-from dataclasses import replace
+from collections.abc import Iterator
+from contextlib import contextmanager
 from importlib.util import find_spec
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING
 
-from tallystick.cli.bootstrap import tokens
 from tallystick.cli.bootstrap.network_init import USUAL_PARAMETERS, NetworkPlan, found
+from tallystick.cli.bootstrap.network_runner import NetworkRunner, limit_logging_to_errors
 from tallystick.common.clock import unix_ms
-from tallystick.contracts.protocol_levels import LEVELS
-from tallystick.network.wire.errors import present
 from tallystick.network.wire.genesis import EngineName, Parameters
-from tallystick.network.wire.ids import AccountId
-from tallystick.node.composition import Composed, compose_node, compose_observer
-from tallystick.node.config import NodeConfig, load_config
-from tallystick.server.auth.tokens import Scope
-from tallystick.wallet.argument_checks import account_from
-from tallystick.wallet.blocking import BlockingWallet
-from tallystick.wallet.client import Wallet
-from tallystick.wallet.core.outcomes import Outcome, Settled
-from tallystick.wallet.core.tx_builder import Terms
-from tallystick.wallet.keys.signers import LocalSigner, Signer
-from tallystick.wallet.reads.protocol_level import CATCH_UP_S
-from tallystick.wallet.transport.network_file import NetworkFile
-
-if TYPE_CHECKING:
-    from tallystick.services.books.embedded import RunningBooks
-    from tallystick.wallet.transport.connection import Connecting
-
-T = TypeVar("T")
 
 MEMBERS = 4
-START_S_MAX = 120.0
-"""Timeout in seconds for a node to start, and for all nodes to commit their first block. Each takes
-under a second on an idle machine.
-"""
-
 PORTS = range(20_000, 32_000)
 """The ports to use. They are below the operating system's ephemeral port range."""
 _LOOKED_AT = itertools.count(time.time_ns() // 1_000)
@@ -68,7 +40,7 @@ concurrent sessions rarely collide.
 """
 
 
-class RunningNetwork:
+class RunningNetwork(NetworkRunner):
     """A test network whose nodes run on a background thread of this process."""
 
     def __init__(
@@ -87,314 +59,12 @@ class RunningNetwork:
             engine: The consensus engine, "pbft" or "raft".
             parameters: The genesis parameters.
         """
-        self.folder = folder
         base_port = free_base_port(2 * members + 3)
         self.plan = NetworkPlan(
             folder, members=members, base_port=base_port, engine=engine, parameters=parameters
         )
         found(self.plan, unix_ms())
-        self.file = NetworkFile.load(folder)
-        self._nodes: dict[str, Composed] = {}
-        self._books: RunningBooks | None = None
-        self._loop = asyncio.new_event_loop()
-        self._thread = threading.Thread(target=self._loop.run_forever, name="nodes", daemon=True)
-
-    @property
-    def genesis_file(self) -> Path:
-        """The path of the genesis file, which receipts are verified against."""
-        return self.folder / "genesis.json"
-
-    @property
-    def running(self) -> tuple[str, ...]:
-        """The names of the running nodes."""
-        return tuple(self._nodes)
-
-    def wallet(
-        self,
-        participant: str,
-        account: AccountId | str | None = None,
-        signer: Signer | None = None,
-    ) -> "Connecting[Wallet]":
-        """Connect an asynchronous wallet for a participant or one of its customers.
-
-        Args:
-            participant: The name of the participant whose token is used, such as "bank-a".
-            account: A customer's account. Defaults to the root account of the signer's participant.
-            signer: That customer's key. Defaults to the participant's root key.
-
-        Returns:
-            An object that yields the wallet when it is awaited or used with `async with`.
-        """
-        signer, token = signer or self.signer(participant), self.token(participant)
-        return Wallet.connect(self.file, signer, account, token)
-
-    def blocking_wallet(
-        self,
-        participant: str,
-        account: AccountId | str | None = None,
-        signer: Signer | None = None,
-    ) -> BlockingWallet:
-        """Connect a blocking wallet for a participant or one of its customers. Call it outside an
-        event loop.
-
-        Args:
-            participant: The name of the participant whose token is used, such as "bank-a".
-            account: A customer's account. Defaults to the root account of the signer's participant.
-            signer: That customer's key. Defaults to the participant's root key.
-
-        Returns:
-            The connected wallet. Use it in a `with` block, or call `close`.
-        """
-        signer, token = signer or self.signer(participant), self.token(participant)
-        return BlockingWallet.connect(self.file, signer, account, token)
-
-    def fund(self, account: AccountId | str, amount: str, asset: str = "USD") -> None:
-        """Issue funds to an account and wait until they have arrived. This works in both sync and
-        async tests.
-
-        Args:
-            account: The account to credit.
-            amount: The amount, such as "100.00".
-            asset: The code of an asset in the genesis document.
-
-        Raises:
-            ValueError: The asset is unknown, or the issuance did not settle.
-        """
-        issuers = {each.code: each.issuer for each in self.file.genesis.assets}
-        names = {each.id: each.name for each in self.file.genesis.participants}
-
-        async def issue(issuer: str) -> Outcome:
-            async with self.wallet(issuer) as mint:
-                return await mint.issue(account, amount, asset)
-
-        if asset not in issuers:
-            raise ValueError(
-                f"asset {asset!r} is not on this network (it has {', '.join(issuers)})"
-            )
-        self._known(self._expect(self._wait(issue(names[issuers[asset]]))))
-
-    def open_account(self, participant: str, signer: Signer, tier: int = 1) -> AccountId:
-        """Open a customer account at a participant.
-
-        Args:
-            participant: The name of the bank, such as "bank-a".
-            signer: The customer's key.
-            tier: The customer's due diligence tier. Under the AML limits, an account in tier 0 can
-                send little or nothing.
-
-        Returns:
-            The id of the new account.
-
-        Raises:
-            ValueError: The transaction did not settle.
-        """
-
-        async def opened() -> Outcome:
-            async with self.wallet(participant) as bank:
-                return await bank.open_account([signer.key], tier=tier)
-
-        outcome = self._known(self._expect(self._wait(opened())))
-        return present(outcome.opened, "an opened account has no id")
-
-    def _known(self, outcome: Settled) -> Settled:
-        """Wait until all running nodes and the books service have processed the block in which a
-        transaction settled, so that a test can then query any of them.
-        """
-        self._wait(self._come_to(outcome.receipt.outcome.height))
-        if self._books is not None:
-            self._wait(self._books.wait_for_height(outcome.receipt.outcome.height))
-        return outcome
-
-    @staticmethod
-    def _expect(outcome: Outcome) -> Settled:
-        if not isinstance(outcome, Settled):
-            raise ValueError(str(outcome))
-        return outcome
-
-    def raise_level(self, level: int = 3) -> None:
-        """Upgrade the network to a protocol level, one level at a time.
-
-        Args:
-            level: The target level, by default 3. Changing limits requires level 2, and holding
-                payments requires level 3.
-
-        Raises:
-            ValueError: An upgrade transaction did not settle.
-        """
-
-        async def raised() -> Outcome | None:
-            async with self.wallet("central-bank") as governor:
-                following = (await governor.level()).level + 1
-                if following > level:
-                    return None
-                return await governor.raise_level(await governor.ready(following))
-
-        while (outcome := self._wait(raised())) is not None:
-            self._known(self._expect(outcome))
-
-    def raise_to_latest_level(self) -> None:
-        """Upgrade the network to the highest protocol level that this release supports.
-
-        Raises:
-            ValueError: An upgrade transaction did not settle.
-        """
-        self.raise_level(max(LEVELS))
-
-    def signer(self, participant: str) -> LocalSigner:
-        """Load the key of a participant's root account.
-
-        Args:
-            participant: The participant's name, such as "bank-a".
-
-        Returns:
-            The signer.
-        """
-        wallets = self.folder / "wallets"
-        password = (wallets / f"{participant}.password").read_text("utf-8").rstrip("\n")
-        return LocalSigner.from_keystore(wallets / f"{participant}.keystore.json", password)
-
-    def token(self, participant: str) -> str:
-        """Return a participant's API token.
-
-        Args:
-            participant: The participant's name, or "regulator" for a token that can read
-                everything.
-
-        Returns:
-            A bearer token that every node accepts.
-        """
-        return (self.folder / "tokens" / f"{participant}.jwt").read_text("utf-8").strip()
-
-    def account_token(self, participant: str, account: AccountId | str) -> str:
-        """Issue a token that can pay from and read a single account.
-
-        Args:
-            participant: The name of the account's bank.
-            account: The account to bind the token to.
-
-        Returns:
-            A bearer token that is valid for one day.
-        """
-        genesis, bound = self.file.genesis, account_from(account).hex()
-        bank = next(each.id for each in genesis.participants if each.name == participant)
-        scopes = frozenset({Scope.SUBMIT, Scope.READ_ACCOUNTS})
-        key, expires_s = tokens.load_issuer(self.folder / "tokens"), int(time.time()) + 86_400
-        return tokens.issue(key, Terms.of(genesis).chain, bound, scopes, bank, expires_s, [bound])
-
-    def account(self, participant: str) -> AccountId:
-        """Return a participant's root account.
-
-        Args:
-            participant: The participant's name, such as "bank-a".
-
-        Returns:
-            The account id.
-        """
-        entry = next(each for each in self.file.genesis.participants if each.name == participant)
-        return Terms.of(self.file.genesis).root_account(entry.id)
-
-    def node(self, name: str) -> Composed:
-        """Return a running node, for inspection.
-
-        Args:
-            name: One of the names in `running`.
-
-        Returns:
-            The node's components. These components are internal and may change in any release.
-
-        Raises:
-            KeyError: The node is not running.
-        """
-        return self._nodes[name]
-
-    def stop_node(self, name: str) -> None:
-        """Stop a node gracefully and keep its data. A network of four validators continues with
-        three.
-
-        Args:
-            name: One of the names in `running`.
-
-        Raises:
-            KeyError: The node is not running.
-        """
-        composed = self._nodes.pop(name)
-
-        async def stop() -> None:
-            for part in reversed(composed.parts):
-                await part.stop()
-
-        self._wait(stop())
-
-    def start_node(self, name: str) -> None:
-        """Start or restart a validator. It catches up automatically.
-
-        Args:
-            name: The node's name.
-        """
-        self._start(name, compose_node, self.folder / "nodes" / name / "node.toml")
-
-    def start_observer(self, name: str = "regulator") -> None:
-        """Start an observer, a read-only node that re-executes every block.
-
-        Args:
-            name: The observer's name.
-        """
-        self._start(name, compose_observer, self.folder / "observers" / name / "node.toml")
-
-    def start_books(self) -> None:
-        """Start the books service, which `history`, `statement` and `incoming` need. Requires the
-        `books` extra.
-        """
-        from tallystick.services.books.embedded import start_books
-        from tallystick.services.iso.message_source import GatewayMessages
-
-        if self._books is None:
-            source = self.folder / "books" / "books.toml"
-            self._books = self._wait(start_books(source, GatewayMessages()))
-
-    def start(self) -> None:
-        """Start all validators and wait until they have committed their first block."""
-        self._thread.start()
-        for path in sorted((self.folder / "nodes").iterdir()):
-            self.start_node(path.name)
-        self._wait(self._first_block())
-
-    async def _first_block(self) -> None:
-        async with asyncio.timeout(START_S_MAX):
-            while not all(node.driver.status().height for node in self._nodes.values()):  # noqa: ASYNC110  # nodes raise no event
-                await asyncio.sleep(0.01)
-
-    async def _come_to(self, height: int) -> None:
-        """Wait until the running nodes reach `height`. Give up after `CATCH_UP_S`, because a test
-        may have isolated or halted a node.
-        """
-        with suppress(TimeoutError):
-            async with asyncio.timeout(CATCH_UP_S):
-                while any(node.driver.status().height < height for node in self._nodes.values()):  # noqa: ASYNC110  # nodes raise no event
-                    await asyncio.sleep(0.005)
-
-    def close(self) -> None:
-        """Stop all nodes and the books service."""
-        if self._books is not None:
-            self._wait(self._books.stop())
-        for name in self.running:
-            self.stop_node(name)
-        self._loop.call_soon_threadsafe(self._loop.stop)
-        self._thread.join(START_S_MAX)
-        self._loop.close()
-
-    def _start(self, name: str, compose: Callable[[NodeConfig], Composed], config: Path) -> None:
-        async def begin() -> Composed:
-            # Worker processes would import the caller's main module again.
-            composed = compose(replace(load_config(config), verifiers="inline"))
-            for part in composed.parts:
-                await part.start()
-            return composed
-
-        self._nodes[name] = self._wait(begin())
-
-    def _wait(self, work: Coroutine[Any, Any, T]) -> T:
-        return asyncio.run_coroutine_threadsafe(work, self._loop).result(2 * START_S_MAX)
+        super().__init__(folder)
 
 
 @contextmanager
@@ -403,6 +73,7 @@ def running_network(
     members: int = MEMBERS,
     engine: EngineName = "pbft",
     parameters: Parameters = USUAL_PARAMETERS,
+    latest_level: bool = False,
 ) -> Iterator[RunningNetwork]:
     """Run a separate test network for the duration of a `with` block.
 
@@ -416,27 +87,20 @@ def running_network(
         members: The number of validators.
         engine: The consensus engine, "pbft" or "raft".
         parameters: The genesis parameters.
+        latest_level: Whether to start at the latest protocol level instead of level 1.
 
     Returns:
         A context manager that yields the started network.
     """
-    _quiet()
+    limit_logging_to_errors()
     network = RunningNetwork(folder, members, engine, parameters)
     try:
         network.start()
+        if latest_level:
+            network.raise_to_latest_level()
         yield network
     finally:
         network.close()
-
-
-def _quiet() -> None:
-    """Limit node logging to errors unless the tests configured it. Otherwise each node warns about
-    missing peers at startup.
-    """
-    import structlog
-
-    if not structlog.is_configured():
-        structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(logging.ERROR))
 
 
 if TYPE_CHECKING or find_spec("pytest") is not None:
@@ -448,6 +112,15 @@ if TYPE_CHECKING or find_spec("pytest") is not None:
         so give each test its own payment ids and accounts.
         """
         with running_network(tmp_path_factory.mktemp("tallystick") / "network") as network:
+            yield network
+
+    @pytest.fixture(scope="session")
+    def tallystick_latest_network(
+        tmp_path_factory: pytest.TempPathFactory,
+    ) -> Iterator[RunningNetwork]:
+        """Like `tallystick_network`, but at the latest protocol level. Use this in new tests."""
+        folder = tmp_path_factory.mktemp("tallystick") / "network"
+        with running_network(folder, latest_level=True) as network:
             yield network
 
 

@@ -1,10 +1,11 @@
-"""The `tallystick network init` and `tallystick network token` commands."""
+"""The commands `tallystick network up`, `init` and `token`."""
 
 import shutil
+import sys
 import time
 from contextlib import suppress
 from pathlib import Path
-from typing import Annotated
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
@@ -24,10 +25,15 @@ from tallystick.network.wire.genesis import (
 from tallystick.network.wire.ids import ParticipantId
 from tallystick.network.wire.text_checks import is_name
 from tallystick.node.storage.folder_contents import user_entries
+from tallystick.wallet.errors import WalletError
+
+if TYPE_CHECKING:
+    from tallystick.cli.bootstrap.network_init import CreatedNetwork, NetworkPlan
+    from tallystick.cli.bootstrap.network_runner import NetworkRunner
 
 network_app = typer.Typer(
     no_args_is_help=True,
-    help="Create a network, upgrade its protocol level, and generate deployment files.",
+    help="Create or run a network, upgrade its protocol level, and generate deployment files.",
 )
 
 NAME_LENGTH_MAX = 64
@@ -100,25 +106,23 @@ def init(
             "running.",
         ),
     ] = False,
+    latest_level: Annotated[
+        bool,
+        typer.Option(
+            "--latest-level",
+            help="Start at the latest protocol level instead of level 1. This runs the validators "
+            "briefly, so their ports must be free.",
+        ),
+    ] = False,
     as_json: Json = False,
 ) -> None:
     """Create a network in DIR that is ready to run on this machine: genesis document, node keys,
     wallets and tokens.
     """
-    from tallystick.cli.bootstrap.network_init import NetworkPlan, found
+    from tallystick.cli.bootstrap.network_init import NetworkPlan
 
-    if base_port + 2 * members + 1 > 65_535:
-        fail(
-            as_json,
-            f"--base-port {base_port} is too high: the network needs {2 * members + 2} ports "
-            "below 65536",
-        )
     if window > validity:
         fail(as_json, f"--window {window} must not exceed --validity {validity}")
-    try:
-        _prepare_folder(folder, force, as_json)
-    except OSError as error:
-        fail(as_json, f"cannot create the network: {error_text(error)}")
     plan = NetworkPlan(
         folder,
         members,
@@ -128,13 +132,7 @@ def init(
         parameters=Parameters(max_validity_ms=validity * 1_000, window_ms=window * 1_000),
         engine=engine,
     )
-    try:
-        founded = found(plan, unix_ms())
-    except (OSError, OperationalError, KeyboardInterrupt) as error:
-        _remove_made(folder)  # so that a retry finds the directory empty
-        if isinstance(error, KeyboardInterrupt):
-            raise
-        fail(as_json, f"cannot create the network: {error_text(error)}")
+    founded = _create_network(plan, force, latest_level, as_json)
     names = [member.name for member in founded.members]
     failing, lying = _tolerated(founded.genesis)
     document: dict[str, object] = {
@@ -164,6 +162,95 @@ def init(
         f"  tallystick observer run --config {folder}/observers/regulator/node.toml",
         f"  tallystick books run --config {folder}/books/books.toml",
     )
+
+
+def _create_network(
+    plan: "NetworkPlan", force: bool, latest_level: bool, as_json: bool
+) -> "CreatedNetwork":
+    """Create a network's files, or exit with an error and leave none of them."""
+    from tallystick.cli.bootstrap.network_init import found
+
+    if plan.api_port(plan.members) > 65_535:
+        fail(
+            as_json,
+            f"--base-port {plan.base_port} is too high: the network needs "
+            f"{2 * plan.members + 2} ports below 65536",
+        )
+    try:
+        _prepare_folder(plan.folder, force, as_json)
+    except OSError as error:
+        fail(as_json, f"cannot create the network: {error_text(error)}")
+    try:
+        created = found(plan, unix_ms())
+        if latest_level:
+            from tallystick.cli.bootstrap.local_network import run_validators
+
+            with run_validators(plan.folder) as runner:
+                runner.raise_to_latest_level()
+    except (OSError, OperationalError, WalletError, KeyboardInterrupt) as error:
+        _remove_made(plan.folder)  # so that a retry finds the directory empty
+        if isinstance(error, KeyboardInterrupt):
+            raise
+        fail(as_json, f"cannot create the network: {error_text(error)}")
+    return created
+
+
+@network_app.command("up")
+def run_local_network(
+    folder: Folder = Path("my-network"),
+    members: Annotated[
+        int, typer.Option(min=1, max=26, help="Number of validators of a new network.")
+    ] = 4,
+    base_port: Annotated[
+        int, typer.Option(min=1, max=65_000, help="First port of a new network.")
+    ] = 7600,
+    as_json: Json = False,
+) -> None:
+    """Run a local network's validators and books service until you press Ctrl-C.
+
+    If DIR has no network, create one at the latest protocol level and fund its banks. The data is
+    kept between runs. One folder holds every key, so use this only for development.
+    """
+    from tallystick.cli.bootstrap import local_network
+    from tallystick.cli.bootstrap.network_init import SETUP_MARKER, NetworkPlan
+
+    if not (folder / "genesis.json").exists():
+        plan = NetworkPlan(folder, members, max(members, 2), base_port)
+        _create_network(plan, force=False, latest_level=False, as_json=as_json)
+        (folder / SETUP_MARKER).touch()
+    try:
+        with local_network.run_validators(folder) as runner:
+            local_network.finish_setup(runner)
+            books_url = local_network.start_books_if_installed(runner)
+            stop_requested = local_network.catch_stop_signals()
+            _print_running_network(runner, books_url, as_json)
+            stop_requested.wait()
+    except (OSError, OperationalError, WalletError) as error:
+        fail(as_json, f"cannot run the network in {folder}: {error_text(error)}")
+
+
+def _print_running_network(runner: "NetworkRunner", books_url: str | None, as_json: bool) -> None:
+    from tallystick.cli.bootstrap.local_network import build_first_payment_command
+
+    bank = runner.file.genesis.participants[1].name
+    with runner.blocking_wallet(bank) as wallet:
+        level = wallet.level().level
+    command = build_first_payment_command(runner)
+    document = {"folder": str(runner.folder), "level": level, "members": list(runner.running)}
+    pages = f"{books_url} (sign in with {runner.folder / 'tokens' / bank}.jwt)"
+    print_result(
+        as_json,
+        document | {"books": books_url, "first_payment": command},
+        f"The network in {runner.folder} is running at protocol level {level}.",
+        f"  validators   {', '.join(runner.running)}",
+        f"  web pages    {pages if books_url else 'not running: install the extra `books`'}",
+        "",
+        "Send a payment from another terminal:",
+        f"  {command}",
+        "",
+        "Press Ctrl-C to stop. The data is kept.",
+    )
+    sys.stdout.flush()
 
 
 def _tolerated(genesis: Genesis) -> tuple[int, int]:

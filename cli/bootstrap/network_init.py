@@ -70,7 +70,11 @@ accounts have tier 3.
 
 USUAL_PARAMETERS: Final = Parameters()
 TOKEN_DAYS: Final = 365
+SETUP_MARKER: Final = "setup-unfinished"
+"""The file that exists until `network up` has upgraded and funded the network that it created."""
+
 CREATED_PATHS: Final = (
+    SETUP_MARKER,
     "genesis.json",
     "network.json",
     "nodes",
@@ -79,7 +83,7 @@ CREATED_PATHS: Final = (
     "tokens",
     "books",
 )
-"""The files and directories that `found` creates."""
+"""The files and directories of a new network."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,48 +1,85 @@
-"""The quickstart's commands run in one shell and print what the page shows."""
+"""The quickstart's commands print what the page shows, and `network up` keeps its data."""
 
+import json
 import os
 import re
 import signal
 import subprocess
 import sys
-from contextlib import suppress
+from contextlib import contextmanager
 from pathlib import Path
 
+import pytest
+
 from localnet.network import free_ports
+from tallystick.cli.bootstrap.local_network import run_validators
+from tallystick.contracts.protocol_levels import NEWEST
 
-PAGE = Path(__file__).resolve().parents[2] / "docs/quickstart.md"
-SEPARATOR = "@@ next command"
+PAGE = (Path(__file__).resolve().parents[2] / "docs/quickstart.md").read_text("utf-8")
+PATH = os.pathsep.join((str(Path(sys.executable).parent), os.environ["PATH"]))
+OUTPUT = {
+    "env": os.environ | {"PATH": PATH},
+    "stdout": subprocess.PIPE,
+    "stderr": subprocess.STDOUT,
+}
 
 
-def steps():
-    """Yield each command of the page with the lines that it shows."""
-    for block in re.findall(r"```console\n(.*?)```", PAGE.read_text("utf-8"), re.DOTALL):
-        for step in re.split(r"^\$ ", block, flags=re.MULTILINE)[1:]:
-            command, *shown = step.rstrip("\n").split("\n")
-            yield command, shown
+def read_steps():
+    """Yield each command of the page with the output that it shows."""
+    for block in re.findall(r"```console\n(.*?)```", PAGE, re.DOTALL):
+        command, _, output = block.removeprefix("$ ").rstrip("\n").partition("\n")
+        yield command, output
 
 
-def test_the_quickstart_prints_what_it_shows(tmp_path):
-    commands, expected = zip(*steps(), strict=True)
-    script = f"\necho {SEPARATOR}\n".join(commands).replace("7700", str(free_ports(11)))
-    path = os.pathsep.join((str(Path(sys.executable).parent), os.environ["PATH"]))
-    with subprocess.Popen(
-        ["bash", "-c", script],
-        cwd=tmp_path,
-        env=os.environ | {"PATH": path},
-        stdout=subprocess.PIPE,
-        stderr=subprocess.STDOUT,
-        text=True,
-        start_new_session=True,
-    ) as shell:
+def run_command(command, folder):
+    return subprocess.run(["bash", "-c", command], cwd=folder, text=True, check=False, **OUTPUT)
+
+
+def assert_matches(expected, output):
+    assert re.match(".*".join(map(re.escape, expected.split("…"))), output, re.DOTALL), output
+
+
+@contextmanager
+def run_network(command, folder):
+    """Run `network up`, yield what it prints, and check that Ctrl-C stops it cleanly."""
+    with subprocess.Popen(command.split(), cwd=folder, text=True, **OUTPUT) as process:
         try:
-            output, _ = shell.communicate(timeout=240)
+            lines = []
+            for line in process.stdout:
+                lines.append(line)
+                if "Ctrl-C" in line:
+                    break
+            yield "".join(lines)
+            process.send_signal(signal.SIGINT)
+            assert (process.stdout.read(), process.wait(60)) == ("", 0)
         finally:
-            with suppress(ProcessLookupError):
-                os.killpg(shell.pid, signal.SIGKILL)
+            process.kill()
 
-    assert shell.returncode == 0, output
-    printed = output.split(f"{SEPARATOR}\n")
-    for command, shown, text in zip(commands, expected, printed, strict=True):
-        pattern = ".*".join(map(re.escape, "\n".join(shown).split("…")))
-        assert re.match(pattern, text, re.DOTALL), f"$ {command}\n{text}"
+
+def test_quickstart_prints_what_it_shows_and_survives_a_restart(tmp_path):
+    (start, banner), *steps = read_steps()
+    (tmp_path / "pay.py").write_text(re.search(r"```python\n(.*?)```", PAGE, re.DOTALL)[1])
+    with run_network(f"{start} --base-port {free_ports(11)}", tmp_path) as output:
+        assert_matches(banner, output)
+        assert f"level {NEWEST}." in output
+        payee = re.search(r"tallystick pay (\w+)", output)[1]
+        steps = [(command.replace("PAYEE", payee), expected) for command, expected in steps]
+        assert steps[0][0] in output
+        for command, expected in steps:
+            assert_matches(expected, run_command(command, tmp_path).stdout)
+        second = run_command(start, tmp_path)
+        assert (second.returncode, "cannot run the network" in second.stdout) == (1, True)
+    with run_network(start, tmp_path):
+        balance = run_command(
+            "tallystick account balance --as bank-b --network my-network", tmp_path
+        )
+        assert "1000052.50" in balance.stdout.replace(",", "")
+
+
+@pytest.mark.slow
+def test_init_can_start_at_the_latest_level(tmp_path):
+    options = f"--members 1 --base-port {free_ports(5)} --latest-level --json"
+    result = run_command(f"tallystick network init network {options}", tmp_path)
+    assert json.loads(result.stdout)["members"] == ["bank-a"]
+    with run_validators(tmp_path / "network") as runner, runner.blocking_wallet("bank-a") as wallet:
+        assert wallet.level().level == NEWEST

@@ -5,6 +5,7 @@ Users who may pay for the bank can change the directory (`read_submit_form`); th
 can only read it. Names are sent in request bodies, never in URLs, to keep them out of logs.
 """
 
+import re
 from collections.abc import Mapping, Sequence
 from typing import Final
 
@@ -132,7 +133,7 @@ async def _page(
     ended, before = visit.field("ended") == "yes", visit.field("before")
     more = False
     if found is None:
-        at = bytes.fromhex(before) if len(before) == 32 else None
+        at = bytes.fromhex(before) if re.fullmatch("[0-9a-fA-F]{32}", before) else None
         found = await visit.ask(payee_directory.listed, at, ROWS + 1, ended=ended)
         more, found = len(found) > ROWS, found[:ROWS]
     lacks_scope = not visit.identity.gateway and await visit.ask(payee_directory.has_gateway)
