@@ -209,7 +209,7 @@ _LEVEL_7: Final = replace(
         ("authority-keys", 1),
         ("former-keys", 1),
     ),
-    golden="624967d845898a0df71661463ccdf2404b11ba702c2db6d166c35f9719108828",
+    golden="100f660c55cc2e238d7245ad2ccbe6ebce7d7b401d6e1824589b38ae25f3ac32",
     independent_approvals=True,
     binding_orders=True,
     binding_business_day=True,

@@ -187,12 +187,12 @@ class Scene:
                 sender = self.root(PAYER_BANK) if is_seizure else payer
                 return Payment(history, payer, tuple(payees), id_, sender)
 
-            return await asyncio.gather(*map(prepare, histories))
+            return await _gather_in_turns(map(prepare, histories))
 
     async def _mark(self, accounts: list[Account]) -> int:
         async with self.net.wallet("central-bank") as issuer:
             issues = (issuer.issue(each.id, "0.01", MARKER_ASSET) for each in accounts)
-            outcomes = await asyncio.gather(*issues)
+            outcomes = await _gather_in_turns(issues)
         assert all(outcomes)
         return max(each.height for each in outcomes)
 
@@ -228,3 +228,14 @@ def _signer(scene: Scene, bank: str) -> LocalSigner:
 def _wallet(scene: Scene, bank: str, account: AccountId) -> BlockingWallet:
     signer = scene.shared(_signer, bank)
     return scene.stack.enter_context(scene.net.blocking_wallet(bank, account, signer))
+
+
+async def _gather_in_turns(calls):
+    """Await wallet calls, fewer at a time than a wallet has connections, and return the results."""
+    slots = asyncio.Semaphore(16)
+
+    async def run(call):
+        async with slots:
+            return await call
+
+    return await asyncio.gather(*map(run, calls))
