@@ -156,6 +156,16 @@ def corrected_deal(actors: Actors) -> Scenario:
     yield Call("shop", "commit", third)
 
 
+def replaced_deal(actors: Actors) -> Scenario:
+    """A late cancellation of terms that have ended must leave their successor in place."""
+    old, new = (actors.deal("replaced", price) for price in ("7.00", "8.00"))
+    side = yield Call("alice", "commit", old, expect="AWAITING_COUNTERPARTY")
+    yield Call("bank-a", "deny", side.reference, id="deny-deal")
+    yield Call("alice", "commit", new, expect="AWAITING_COUNTERPARTY")
+    yield Call("alice", "cancel_deal", old, expect="NOT_PENDING")
+    yield Call("shop", "commit", new)
+
+
 def recommitted_deal(actors: Actors) -> Scenario:
     deal = actors.deal("recommitted", "6.00")
     yield (first := Call("alice", "commit", deal, expect="AWAITING_COUNTERPARTY"))
@@ -203,6 +213,7 @@ SCENARIOS = (
     holds,
     cancelled_holds,
     corrected_deal,
+    replaced_deal,
     recommitted_deal,
     queues,
     administration,

@@ -118,8 +118,10 @@ class DealsMixin(InstructionsMixin):
         returns the first result with `settled_before` set, and leaves a later commitment in place.
 
         Args:
-            deal: The terms, or their text. Only the name and the two payers must match.
-            again: Cancel the current commitment even though these terms were cancelled earlier.
+            deal: The terms, or their text. Terms that you have tried to commit identify that
+                attempt, even if it has ended. Otherwise only the name and the payers must match.
+            again: Cancel the current commitment under this name, even though these terms were
+                cancelled or have ended in another way.
             timeout_s: The maximum time to wait, in seconds. By default the call waits until the
                 transaction is final or has provably expired.
 
@@ -148,7 +150,7 @@ class DealsMixin(InstructionsMixin):
             if isinstance(earlier, Proven):
                 return before(earlier)
             same = self._with_same_terms(terms, attempts)
-            last = _last_attempt([side for side in same if _is_cancelled(side)] or attempts)
+            last = _last_attempt([side for side in same if _is_cancelled(side)] or same or attempts)
             if not (_is_cancelled(last) or (isinstance(last, Interim) and last in same)):
                 # No cancelled side will have these terms, so only this id reveals a retry.
                 id_ = own_id

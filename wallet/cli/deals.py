@@ -152,7 +152,7 @@ def cancel(
     deal: DealText,
     *,
     again: Annotated[
-        bool, typer.Option("--again", help="Cancel although these terms were cancelled earlier.")
+        bool, typer.Option("--again", help="Cancel although these terms have ended earlier.")
     ] = False,
     who: Payer,
     timeout: Timeout = TIMEOUT_S,
