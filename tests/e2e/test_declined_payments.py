@@ -12,7 +12,7 @@ from typer.testing import CliRunner
 
 from tallystick import RestrictionFlag, Settled, verify_receipt
 from tallystick.cli import people_app, rules_app
-from tallystick.errors import NotFound
+from tallystick.errors import NotFound, NotSent
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.testing import RunningNetwork, running_network
 from tallystick.wallet.cli import mount
@@ -124,6 +124,17 @@ def test_cancelled_request_voids_its_authorization_and_makes_later_payments_too_
         assert (status.state, status.paid, status.paid_by) == ("cancelled", 0, None)
         assert status.payments[0].verdict == "too late"
         assert shop.refund(status.payments[0].entry).paid
+        marker = next(entry for entry in shop.history() if entry.is_marker)
+        assert str(marker) == f"entry {marker.place}: a marker, not a payment"
+
+
+def test_refund_of_an_unsettled_outcome_is_not_sent(net: RunningNetwork) -> None:
+    with customer(net) as payer, customer(net, "bank-b") as shop:
+        authorization = payer.authorize(shop.account, "5.00", "USD")
+        assert shop.void(authorization)
+        for outcome in (authorization, shop.capture(authorization)):
+            with pytest.raises(NotSent, match="only a settled payment can be refunded"):
+                shop.refund(outcome)
 
 
 def test_commands_report_a_void_and_a_cancelled_request(

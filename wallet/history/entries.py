@@ -218,8 +218,9 @@ class Entry:
     legs: tuple[Payment, ...] = field(default=(), compare=False)
     """All legs of a split, authorization or deal, if the entry was verified against its receipt."""
     is_marker: bool = field(default=False, compare=False)
-    """Whether this is a marker of the ISO 20022 gateway. A marker is bookkeeping and not a payment:
-    it moves no money, and its counterparty, asset and amount are placeholders.
+    """Whether this is a marker of the ISO 20022 gateway or of a cancelled payment request. A marker
+    is bookkeeping and not a payment: it moves no money, and its counterparty, asset and amount are
+    placeholders.
     """
     has_sibling_legs: bool = field(default=False, compare=False, repr=False)
     """Whether the account has further entries for other legs of this payment."""
@@ -230,7 +231,7 @@ class Entry:
         if self.status not in STATUSES:
             return f"entry {self.place} ({self.status}): upgrade tallystick to read it"
         if self.is_marker:
-            return f"entry {self.place}: a marker of the ISO 20022 gateway, not a payment"
+            return f"entry {self.place}: a marker, not a payment"
         verb = "from" if self.received else "to"
         alone = "redeemed" if self.kind == "redeem" else "issued"
         whom = alone if self.counterparty is None else f"{verb} {self.counterparty.hex()}"

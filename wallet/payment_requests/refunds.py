@@ -13,6 +13,7 @@ import re
 from decimal import Decimal
 from typing import Any, Final
 
+from tallystick.network.proofs.payment_details import kind_of
 from tallystick.network.proofs.payment_refs import named_by, refund_name
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import AccountId, PaymentId
@@ -63,6 +64,7 @@ NEEDS_REQUEST: Final = (
     "a named refund requires the text of the payment request that was paid "
     "(`request=` or `--request`)"
 )
+NOT_SETTLED_HINT: Final = "Test `outcome.paid` first. To end an authorization, call `void`."
 NOT_PROVEN: Final = "the books service reported a payment that no receipt proves; nothing was sent"
 
 
@@ -249,6 +251,12 @@ async def _proven(wallet: PayingWallet, payment: Entry | Settled | str, leg: int
         payment = f"{payment.receipt.outcome.height}-{payment.receipt.outcome.index}"
     if isinstance(payment, str):
         return await _entry_at(wallet, payment, leg)
+    if not isinstance(payment, Entry):
+        detail = (
+            "only a settled payment can be refunded; expected its entry, its position or a "
+            f"`Settled` outcome, not {kind_of(payment)}"
+        )
+        raise NotSent(RejectReason.BAD_FIELD, detail, hint=NOT_SETTLED_HINT)
     if leg not in (None, payment.leg):
         return await _entry_at(wallet, payment.payment_place, leg)
     if payment.account != wallet.account:

@@ -14,8 +14,9 @@ DAY_CLOSED: Final = Advice(
 )
 """The only meaning that NOT_PERMITTED has for a payment."""
 _BOOKKEEPING: Final = Advice(
-    "Bookkeeping entry of the ISO 20022 gateway",
-    "This is a marker, not a payment. It moved no money and needs no action.",
+    "Bookkeeping entry",
+    "This is a marker, not a payment. It moved no money and needs no action. The ISO 20022 gateway "
+    "creates markers, and so does cancelling a payment request.",
 )
 _GATEWAY_REASONS: Final[Mapping[str, str]] = MappingProxyType(
     {
