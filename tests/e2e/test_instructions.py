@@ -457,3 +457,6 @@ def test_the_commands_authorize_capture_split_and_deal(net: RunningNetwork, tmp_
     assert "95.00 captured" in history
     assert "1.00 paid from" in history
     assert "Waiting for the counterparty" not in history
+    declined = run("authorize", b, "9000.00", "USD", bank="bank-a", code=1, as_json=False)
+    assert "Authorized" not in declined
+    assert "The authorization was for 9000.00 USD. Nothing is reserved." in declined

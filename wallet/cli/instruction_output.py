@@ -61,7 +61,10 @@ def instruction_lines(document: Mapping[str, Any]) -> Iterator[str]:
         yield "This transaction redeems the amount, which reduces the asset's supply."
     if "authorized" in document:
         amount = f"{document['authorized']} {document['asset']}"
-        yield f"Authorized {amount} for capture by {document['capturer']}."
+        if document.get("outcome") in ("rejected", "expired"):
+            yield f"The authorization was for {amount}. Nothing is reserved."
+        else:
+            yield f"Authorized {amount} for capture by {document['capturer']}."
     if len(legs := document.get("legs", ())) > 1:
         yield from (f"leg {index}  {leg_text(leg)}" for index, leg in enumerate(legs))
     if document.get("state") == "queued" and "settle_by_ms" in document:
