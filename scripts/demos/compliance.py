@@ -22,6 +22,7 @@ from localnet.bulk_client import NodeClient, TransactionFactory, keystore_signer
 from localnet.fraud_network import FRAUD, ScoredNetwork
 from localnet.network import BOOKS, OBSERVER, LocalNetwork, ScriptError, wait_until
 from tallystick.common.clock import unix_ms
+from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.bounds import ASSESSMENT_WAIT_MS_MAX
 from tallystick.network.wire.errors import present
@@ -90,11 +91,12 @@ class ComplianceDemo:
         self.month = generate_month(unix_ms())
 
     def create_network(self, folder: Path) -> LocalNetwork:
-        """Create the network at protocol level 4, with the month in its ledger."""
+        """Create the network at the latest protocol level, with the month in its ledger."""
         create_backdated_network(folder, LEDGER_DAYS)
         self.network, month = ScoredNetwork(folder, self.keep), self.month
         self.network.ask_for_scores()
-        levels, governor = iter((2, 3, 4)), keystore_signer(self.network, "central-bank")
+        levels = iter(range(2, NEWEST + 1))
+        governor = keystore_signer(self.network, "central-bank")
 
         def upgrade(blocks: BlockWriter, _: object) -> None:
             for level in levels:

@@ -1,4 +1,4 @@
-"""The `controls` demo: a running network is upgraded to AML controls that a payer cannot avoid.
+"""The `controls` demo: a running network gets AML controls that a payer cannot avoid.
 
 A customer is stopped across two accounts, and cannot resend a denied payment another way. Her bank
 then freezes her accounts, and fails to lift a court order.
@@ -39,7 +39,7 @@ holder = "central-bank"
 
 def play(stage: DemoConsole, options: argparse.Namespace) -> int:
     """Run the controls demo. Return 0 if all checks passed."""
-    setting = DemoSetup("AML controls that a payer cannot avoid", books=True, level=3, ready_s=150)
+    setting = DemoSetup("AML controls that a payer cannot avoid", books=True, ready_s=150)
     return run_demo(stage, options, setting, tell)
 
 
@@ -47,7 +47,7 @@ def tell(stage: DemoConsole, network: LocalNetwork) -> tuple[bool, Facts]:
     """Run chapters 2 to 6. Return whether all checks passed, and the summary."""
     demo = ControlsDemo(stage, network)
     with Load(network) as load:
-        passed = demo.upgrade()
+        passed = demo.set_rules()
     passed = passed and demo.limit() and demo.deny() and demo.freeze() and demo.order()
     nodes = [name for name in network.running if name != BOOKS]
     stage.table("Outcomes", [(name, str(end)) for name, end in demo.facts.items()])
@@ -60,18 +60,14 @@ def tell(stage: DemoConsole, network: LocalNetwork) -> tuple[bool, Facts]:
 class ControlsDemo(CustomerDemo):
     """The steps of the controls demo, in which Alice has two accounts at bank-a."""
 
-    def upgrade(self) -> bool:
+    def set_rules(self) -> bool:
         self.stage.chapter(
-            "Upgrade the network",
-            "While four banks send payments, the central bank raises the protocol level and sets "
-            "a monthly limit per customer.",
+            "Set the network's rules",
+            "While four banks send payments, the central bank sets a monthly limit per customer.",
         )
-        code, _ = self.terminal.run("network", "level", "raise", "4", *GOVERNOR, last=2)
-        if code == 0:
-            self.network.wait_level(4)
         (self.network.folder / "policy.toml").write_text(POLICY)
         changed, _ = self.terminal.run("change", "policy.toml", "--yes", *GOVERNOR, last=4)
-        return self.stage.check(code == changed == 0, "the network is at protocol level 4")
+        return self.stage.check(changed == 0, "the rules are in force")
 
     def limit(self) -> bool:
         self.stage.chapter(

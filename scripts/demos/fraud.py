@@ -120,7 +120,6 @@ class FraudDemo:
 
     def tell(self, stage: DemoConsole, network: LocalNetwork) -> tuple[bool, Facts]:
         """Run chapters 2 to 7. Return whether all checks passed, and the summary."""
-        network.raise_level()
         chapters = self.approve, self.start, self.mules, self.officer, self.drift, self.replay
         held = all(chapter() for chapter in chapters)
         stage.table(

@@ -43,7 +43,6 @@ def play(stage: DemoConsole, options: argparse.Namespace) -> int:
         "holding payments for manual review",
         books=True,
         window_s=WINDOW_S,
-        level=2,
         ready_s=150,
     )
     return run_demo(stage, options, setting, tell)
@@ -53,7 +52,7 @@ def tell(stage: DemoConsole, network: LocalNetwork) -> tuple[bool, Facts]:
     """Run chapters 2 to 5. Return whether all checks passed, and the summary."""
     story = HeldPaymentsDemo(stage, network)
     with Load(network) as load:
-        held = story.raise_level() and story.open_accounts()
+        held = story.enable_review() and story.open_accounts()
     held = held and story.wait() and story.decide() and story.expire() and story.explain()
     facts = story.facts | {"payments": load.settled}
     nodes = [name for name in network.running if name != BOOKS]
@@ -73,20 +72,15 @@ class HeldPaymentsDemo(CustomerDemo):
     over_limit: Facts = field(default_factory=dict)
     """The identifiers of the payment that was rejected because it could not wait."""
 
-    def raise_level(self) -> bool:
+    def enable_review(self) -> bool:
         self.stage.chapter(
             "Enable held payments",
-            "While four banks send payments, the central bank raises the protocol level and "
-            "sets the maximum amount that reviewers may approve.",
+            "While four banks send payments, the central bank sets the maximum amount that "
+            "reviewers may approve.",
         )
-        code, _ = self.terminal.run("network", "level", "raise", "3", *GOVERNOR, last=2)
-        if code == 0:
-            self.network.wait_level(3)
         (self.network.folder / "people.toml").write_text(LIMITS)
         changed, _ = self.terminal.run("change", "people.toml", "--yes", *GOVERNOR, last=4)
-        return self.stage.check(
-            code == changed == 0, "the network is at protocol level 3 and still settling payments"
-        )
+        return self.stage.check(changed == 0, "payments of up to 50,000.00 USD can be held")
 
     def open_accounts(self) -> bool:
         """Open accounts for Alice and the compliance desk, and appoint the desk as a reviewer

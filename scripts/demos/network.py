@@ -42,8 +42,8 @@ class DemoSetup:
     """See `network init --window`."""
     ready_s: float = 45.0
     """How long to wait for each process to start."""
-    level: int = NEWEST
-    """The protocol level at the start of the demo."""
+    latest_level: bool = True
+    """Whether the network is upgraded to the latest protocol level before the demo starts."""
     found: Callable[[Path], LocalNetwork] | None = None
     """Creates the network in a directory that does not exist yet. If None, the current release
     creates it.
@@ -109,8 +109,8 @@ def make_network(
             for name in names:
                 network.wait_ready(name, setting.ready_s)
                 bar.advance()
-        if setting.found is None:
-            network.raise_level(setting.level)
+        if setting.latest_level:
+            network.raise_level(NEWEST)
     except BaseException:
         network.stop()
         raise

@@ -21,6 +21,7 @@ from localnet.load import Load
 from localnet.network import OBSERVER, LocalNetwork
 from localnet.releases import EARLIER_VERSION, TODAY, MixedNetwork, earlier_release
 from tallystick import __version__
+from tallystick.contracts.protocol_levels import NEWEST
 
 READY_S = 60.0
 AS_GOVERNOR = ("--as", "central-bank")
@@ -57,6 +58,7 @@ def play(stage: DemoConsole, options: argparse.Namespace) -> int:
 
         setting = DemoSetup(
             f"upgrading from {EARLIER_VERSION} to {__version__} while payments continue",
+            latest_level=False,
             found=found,
         )
         return run_demo(stage, options, setting, tell)
@@ -114,17 +116,17 @@ class UpgradeDemo:
     def raise_level(self) -> bool:
         self.stage.chapter(
             "Raise the protocol level",
-            "All nodes now support the new rules. The central bank activates them, and every "
-            "node switches at the same block.",
+            "All nodes now support the new rules. The central bank activates one level after "
+            "another, and every node switches at the same blocks.",
         )
         terminal = Terminal(self.stage, self.network.folder)
         terminal.run("network", "level", "show", "--token-file", "tokens/regulator.jwt")
-        code, _ = terminal.run("network", "level", "raise", "2", *AS_GOVERNOR)
+        code, _ = terminal.run("network", "level", "raise", "--latest", *AS_GOVERNOR)
         if code == 0:
-            self.network.wait_level(2)
-        self.facts["level"] = 2 if code == 0 else 1
+            self.network.wait_level(NEWEST)
+        self.facts["level"] = NEWEST if code == 0 else 1
         return self.stage.check(
-            code == 0, "the network is at protocol level 2 and still settling payments"
+            code == 0, f"the network is at protocol level {NEWEST} and still settling payments"
         )
 
     def change_a_limit(self) -> bool:
