@@ -5,37 +5,37 @@ import { sha256 } from "@noble/hashes/sha2.js";
 
 export { sha256 };
 
-const HEX = Array.from({ length: 256 }, (_, byte) => byte.toString(16).padStart(2, "0"));
+const HEX_BY_BYTE = Array.from({ length: 256 }, (_, byte) => byte.toString(16).padStart(2, "0"));
 
-export const ascii = (text) => Uint8Array.from(text, (letter) => letter.charCodeAt(0));
-export const utf8 = (text) => new TextEncoder().encode(text);
-export const toHex = (bytes) => Array.from(bytes, (byte) => HEX[byte]).join("");
+export const encodeAscii = (text) => Uint8Array.from(text, (char) => char.charCodeAt(0));
+export const encodeUtf8 = (text) => new TextEncoder().encode(text);
+export const toHex = (bytes) => Array.from(bytes, (byte) => HEX_BY_BYTE[byte]).join("");
 
 /**
  * Decodes hex in either case. The caller must have validated the characters and the even length.
  */
 export function fromHex(text) {
   const bytes = new Uint8Array(text.length / 2);
-  for (let at = 0; at < bytes.length; at++) bytes[at] = parseInt(text.slice(2 * at, 2 * at + 2), 16);
+  for (let index = 0; index < bytes.length; index++) bytes[index] = parseInt(text.slice(2 * index, 2 * index + 2), 16);
   return bytes;
 }
 
-export function concat(...parts) {
-  const joined = new Uint8Array(parts.reduce((size, part) => size + part.length, 0));
-  let at = 0;
+export function concatBytes(...parts) {
+  const result = new Uint8Array(parts.reduce((size, part) => size + part.length, 0));
+  let offset = 0;
   for (const part of parts) {
-    joined.set(part, at);
-    at += part.length;
+    result.set(part, offset);
+    offset += part.length;
   }
-  return joined;
+  return result;
 }
 
 /** Encodes a number or BigInt as `size` big-endian bytes. */
-export function bigEndian(value, size) {
+export function toBigEndian(value, size) {
   const bytes = new Uint8Array(size);
-  let rest = BigInt(value);
-  for (let at = size - 1; at >= 0; at--, rest >>= 8n) bytes[at] = Number(rest & 0xffn);
-  if (rest !== 0n) throw new Error(`${value} does not fit in ${size} bytes`);
+  let remaining = BigInt(value);
+  for (let index = size - 1; index >= 0; index--, remaining >>= 8n) bytes[index] = Number(remaining & 0xffn);
+  if (remaining !== 0n) throw new Error(`${value} does not fit in ${size} bytes`);
   return bytes;
 }
 
@@ -45,17 +45,17 @@ export const littleEndianToInteger = (bytes) => BigInt(`0x${toHex(Uint8Array.fro
  * Compares byte strings lexicographically, and returns a negative number, zero or a positive
  * number.
  */
-export function compare(left, right) {
-  for (let at = 0; at < Math.min(left.length, right.length); at++) {
-    if (left[at] !== right[at]) return left[at] - right[at];
+export function compareBytes(left, right) {
+  for (let index = 0; index < Math.min(left.length, right.length); index++) {
+    if (left[index] !== right[index]) return left[index] - right[index];
   }
   return left.length - right.length;
 }
 
-export const equal = (left, right) => compare(left, right) === 0;
+export const bytesEqual = (left, right) => compareBytes(left, right) === 0;
 
 /** Returns the domain-separated hash H("tallystick/name", data). */
-export function tagged(name, ...data) {
-  const tag = ascii(`tallystick/${name}`);
-  return sha256(concat(Uint8Array.of(tag.length), tag, ...data));
+export function taggedHash(name, ...data) {
+  const tag = encodeAscii(`tallystick/${name}`);
+  return sha256(concatBytes(Uint8Array.of(tag.length), tag, ...data));
 }

@@ -2,37 +2,37 @@
 
 import { keccak_256 } from "@noble/hashes/sha3.js";
 
-import { bigEndian, concat, toHex, utf8 } from "./bytes.js";
+import { concatBytes, encodeUtf8, toBigEndian, toHex } from "./bytes.js";
 
-const COMMON = "uint16 lane,address account,bytes32 id,uint64 validUntilMs,bytes32 payloadRoot";
-const CLOSING = "uint64 customerCutoffMs,uint64 interbankCutoffMs,uint64 closeMs";
+const COMMON_FIELDS = "uint16 lane,address account,bytes32 id,uint64 validUntilMs,bytes32 payloadRoot";
+const CLOSING_FIELDS = "uint64 customerCutoffMs,uint64 interbankCutoffMs,uint64 closeMs";
 
 /** The fields of each type, in the order of its type string. */
-const TYPES = fieldsOf({
+const TYPES = parseTypeFields({
   EIP712Domain: "string name,string version,uint256 chainId,bytes32 salt",
-  OpenAccount: `${COMMON},bytes[] keys,uint8 threshold,uint8 tier,bytes16 seed`,
-  Issue: `${COMMON},address creditor,string asset,uint64 amountMinor`,
-  Transfer: `${COMMON},address creditor,string asset,uint64 amountMinor,uint64 settleByMs`,
-  ChangeMembers: `${COMMON},uint16[] leaving,Member[] joining,Spare[] spares,CheckpointKey[] checkpointKeys`,
-  ActivateSpare: `${COMMON},uint16 member,uint16 spare,bytes32 voteKey,bytes32 tlsKeyHash,CheckpointKey[] checkpointKeys`,
-  ReplaceKeys: `${COMMON},address holder,bytes[] keys,uint8 threshold`,
-  RaiseLevel: `${COMMON},uint16 level,bytes32 meaning,Ready[] ready`,
-  Change: `${COMMON},NewLimit[] limits,NewTier[] tiers,NewAsset[] assets,NewRole[] roles`,
-  Payment: `${COMMON},address creditor,string asset,uint64 amountMinor,uint8 priority,bytes32 request`,
-  Decide: `${COMMON},bytes32 payment,address creditor,string asset,uint64 amountMinor,uint8 verdict`,
-  Attest: `${COMMON},uint16 subject,uint64 value,bytes32 basis`,
-  Appoint: `${COMMON},address[] deciders,TwoAbove[] twoAbove,bytes32 replaces`,
-  ChangePolicy: `${COMMON},bool forBank,NewLimit[] limits,NewTier[] tiers,NewAsset[] assets,NewRole[] roles,LimitSet[] limitSets`,
-  LinkCustomer: `${COMMON},bytes32 customer,address[] holders`,
-  Restrict: `${COMMON},address holder,bool wholeCustomer,bool byAuthority,bytes32 reference,uint8 add,uint8 lift,string asset,uint64 amountMinor`,
-  Seize: `${COMMON},address holder,address creditor,string asset,uint64 amountMinor,bool byAuthority,bytes32 reference,address cosigner`,
-  Instruction: `${COMMON},Leg[] legs,uint64 settleByMs,bytes32 request,address capturer,uint8 options,uint8 priority,uint64 earliestMs`,
-  Resolve: `${COMMON},address payer,bytes32 paymentId,bytes32 payment,uint8 action,string asset,uint64 amountMinor`,
-  Redeem: `${COMMON},string asset,uint64 amountMinor`,
-  ManageQueue: `${COMMON},address payer,bytes32 paymentId,bytes32 payment,uint8 action,uint8 priority`,
-  SetCalendar: `${COMMON},string asset,BusinessDay[] days,bytes32 replaces`,
-  ExtendDay: `${COMMON},string asset,uint32 date,${CLOSING},address cosigner`,
-  ReplaceSeed: `${COMMON},address holder,bytes16 seed`,
+  OpenAccount: `${COMMON_FIELDS},bytes[] keys,uint8 threshold,uint8 tier,bytes16 seed`,
+  Issue: `${COMMON_FIELDS},address creditor,string asset,uint64 amountMinor`,
+  Transfer: `${COMMON_FIELDS},address creditor,string asset,uint64 amountMinor,uint64 settleByMs`,
+  ChangeMembers: `${COMMON_FIELDS},uint16[] leaving,Member[] joining,Spare[] spares,CheckpointKey[] checkpointKeys`,
+  ActivateSpare: `${COMMON_FIELDS},uint16 member,uint16 spare,bytes32 voteKey,bytes32 tlsKeyHash,CheckpointKey[] checkpointKeys`,
+  ReplaceKeys: `${COMMON_FIELDS},address holder,bytes[] keys,uint8 threshold`,
+  RaiseLevel: `${COMMON_FIELDS},uint16 level,bytes32 meaning,Ready[] ready`,
+  Change: `${COMMON_FIELDS},NewLimit[] limits,NewTier[] tiers,NewAsset[] assets,NewRole[] roles`,
+  Payment: `${COMMON_FIELDS},address creditor,string asset,uint64 amountMinor,uint8 priority,bytes32 request`,
+  Decide: `${COMMON_FIELDS},bytes32 payment,address creditor,string asset,uint64 amountMinor,uint8 verdict`,
+  Attest: `${COMMON_FIELDS},uint16 subject,uint64 value,bytes32 basis`,
+  Appoint: `${COMMON_FIELDS},address[] deciders,TwoAbove[] twoAbove,bytes32 replaces`,
+  ChangePolicy: `${COMMON_FIELDS},bool forBank,NewLimit[] limits,NewTier[] tiers,NewAsset[] assets,NewRole[] roles,LimitSet[] limitSets`,
+  LinkCustomer: `${COMMON_FIELDS},bytes32 customer,address[] holders`,
+  Restrict: `${COMMON_FIELDS},address holder,bool wholeCustomer,bool byAuthority,bytes32 reference,uint8 add,uint8 lift,string asset,uint64 amountMinor`,
+  Seize: `${COMMON_FIELDS},address holder,address creditor,string asset,uint64 amountMinor,bool byAuthority,bytes32 reference,address cosigner`,
+  Instruction: `${COMMON_FIELDS},Leg[] legs,uint64 settleByMs,bytes32 request,address capturer,uint8 options,uint8 priority,uint64 earliestMs`,
+  Resolve: `${COMMON_FIELDS},address payer,bytes32 paymentId,bytes32 payment,uint8 action,string asset,uint64 amountMinor`,
+  Redeem: `${COMMON_FIELDS},string asset,uint64 amountMinor`,
+  ManageQueue: `${COMMON_FIELDS},address payer,bytes32 paymentId,bytes32 payment,uint8 action,uint8 priority`,
+  SetCalendar: `${COMMON_FIELDS},string asset,BusinessDay[] days,bytes32 replaces`,
+  ExtendDay: `${COMMON_FIELDS},string asset,uint32 date,${CLOSING_FIELDS},address cosigner`,
+  ReplaceSeed: `${COMMON_FIELDS},address holder,bytes16 seed`,
   Member: "uint16 id,string name,uint32 participant,bytes32 voteKey,bytes32 tlsKeyHash",
   Spare: "uint16 id,uint32 participant",
   CheckpointKey: "uint16 member,bytes key,bytes possession",
@@ -45,7 +45,7 @@ const TYPES = fieldsOf({
   LimitSet: "string asset,uint8 tier,address holder,LimitRow[] rows,bytes32 replaces",
   LimitRow: "uint8 measure,uint8 period,bool perCustomer,uint64 threshold,uint8 action,uint8 ifMissing,uint16 waitMs,bool visible",
   Leg: "address debtor,address creditor,string asset,uint64 amountMinor",
-  BusinessDay: `uint32 date,uint64 openMs,${CLOSING}`,
+  BusinessDay: `uint32 date,uint64 openMs,${CLOSING_FIELDS}`,
   Badge: "address account,uint32 bank,string name,uint64 untilMs",
   SplitRequest: "string asset,Share[] shares,bytes32 commitment",
   Share: "address account,uint256 amountMinor",
@@ -78,32 +78,32 @@ export const KIND_TYPES = {
 };
 
 /** Returns the 32-byte domain separator, which binds a signature to one network. */
-export function domainSeparator(chain, genesisHash) {
+export function computeDomainSeparator(chain, genesisHash) {
   return hashStruct("EIP712Domain", { name: "Tallystick", version: "1", chain_id: chain, salt: genesisHash });
 }
 
 /** Returns a transaction's digest: keccak256(0x1901 ‖ domain separator ‖ hashStruct). */
-export function digestOf(separator, transaction) {
-  const hashed = hashStruct(KIND_TYPES[transaction.kind], transaction);
-  return keccak_256(concat(Uint8Array.of(0x19, 0x01), separator, hashed));
+export function hashTransaction(separator, transaction) {
+  const structHash = hashStruct(KIND_TYPES[transaction.kind], transaction);
+  return keccak_256(concatBytes(Uint8Array.of(0x19, 0x01), separator, structHash));
 }
 
 /** Returns the argument of `eth_signTypedData_v4` for a transaction. */
-export function typedDataOf({ chain, hash }, transaction) {
+export function buildTypedData({ chain, hash }, transaction) {
   const primaryType = KIND_TYPES[transaction.kind];
-  const fields = (name) => TYPES[name].map(([type, field]) => ({ name: field, type }));
-  const types = ["EIP712Domain", primaryType, ...structsIn(primaryType)];
+  const describeFields = (name) => TYPES[name].map(([type, field]) => ({ name: field, type }));
+  const typeNames = ["EIP712Domain", primaryType, ...findNestedStructs(primaryType)];
   return {
-    types: Object.fromEntries(types.map((name) => [name, fields(name)])),
+    types: Object.fromEntries(typeNames.map((name) => [name, describeFields(name)])),
     primaryType,
-    domain: { name: "Tallystick", version: "1", chainId: Number(chain), salt: jsonOf("bytes32", hash) },
-    message: jsonOf(primaryType, transaction),
+    domain: { name: "Tallystick", version: "1", chainId: Number(chain), salt: toTypedJson("bytes32", hash) },
+    message: toTypedJson(primaryType, transaction),
   };
 }
 
-function jsonOf(type, value) {
-  if (type.endsWith("[]")) return value.map((each) => jsonOf(type.slice(0, -2), each));
-  if (type in TYPES) return Object.fromEntries(TYPES[type].map(([inner, field]) => [field, jsonOf(inner, value[snake(field)])]));
+function toTypedJson(type, value) {
+  if (type.endsWith("[]")) return value.map((item) => toTypedJson(type.slice(0, -2), item));
+  if (type in TYPES) return Object.fromEntries(TYPES[type].map(([fieldType, field]) => [field, toTypedJson(fieldType, value[toSnakeCase(field)])]));
   if (type === "bool") return value;
   return value instanceof Uint8Array ? `0x${toHex(value)}` : String(value);
 }
@@ -112,49 +112,49 @@ function jsonOf(type, value) {
  * Returns the digest of a payee credential (`Badge`), which a bank signs to identify an account's
  * owner.
  */
-export const hashBadge = (separator, badge) => keccak_256(concat(Uint8Array.of(0x19, 0x01), separator, hashStruct("Badge", badge)));
+export const hashBadge = (separator, badge) => keccak_256(concatBytes(Uint8Array.of(0x19, 0x01), separator, hashStruct("Badge", badge)));
 
 /** Returns the digest that a payee signs to request a split. Its domain has no salt. */
 export function hashSplit(chain, split) {
-  const hashes = ["EIP712Domain(string name,string version,uint256 chainId)", "Tallystick", "1"].map((text) => keccak_256(utf8(text)));
-  const separator = keccak_256(concat(...hashes, wordOf("uint256", chain)));
-  return keccak_256(concat(Uint8Array.of(0x19, 0x01), separator, hashStruct("SplitRequest", split)));
+  const hashes = ["EIP712Domain(string name,string version,uint256 chainId)", "Tallystick", "1"].map((text) => keccak_256(encodeUtf8(text)));
+  const separator = keccak_256(concatBytes(...hashes, encodeWord("uint256", chain)));
+  return keccak_256(concatBytes(Uint8Array.of(0x19, 0x01), separator, hashStruct("SplitRequest", split)));
 }
 
 function hashStruct(name, value) {
-  const words = TYPES[name].map(([type, field]) => wordOf(type, value[snake(field)]));
-  return keccak_256(concat(keccak_256(utf8(typeString(name))), ...words));
+  const words = TYPES[name].map(([type, field]) => encodeWord(type, value[toSnakeCase(field)]));
+  return keccak_256(concatBytes(keccak_256(encodeUtf8(encodeType(name))), ...words));
 }
 
 /** Encodes one field as a 32-byte word. */
-function wordOf(type, value) {
-  if (type.endsWith("[]")) return keccak_256(concat(...value.map((each) => wordOf(type.slice(0, -2), each))));
+function encodeWord(type, value) {
+  if (type.endsWith("[]")) return keccak_256(concatBytes(...value.map((item) => encodeWord(type.slice(0, -2), item))));
   if (type in TYPES) return hashStruct(type, value);
-  if (type === "string") return keccak_256(utf8(value));
+  if (type === "string") return keccak_256(encodeUtf8(value));
   if (type === "bytes") return keccak_256(value);
-  if (type === "address") return concat(new Uint8Array(12), value);
-  if (type.startsWith("bytes")) return concat(value, new Uint8Array(32 - value.length));
-  return bigEndian(BigInt(value), 32);
+  if (type === "address") return concatBytes(new Uint8Array(12), value);
+  if (type.startsWith("bytes")) return concatBytes(value, new Uint8Array(32 - value.length));
+  return toBigEndian(BigInt(value), 32);
 }
 
 /**
  * Returns the EIP-712 type string: the type itself, then the structs that it contains, sorted by
  * name.
  */
-function typeString(name) {
-  const line = (each) => `${each}(${TYPES[each].map((field) => field.join(" ")).join(",")})`;
-  return [name, ...structsIn(name)].map(line).join("");
+function encodeType(name) {
+  const formatStruct = (structName) => `${structName}(${TYPES[structName].map((field) => field.join(" ")).join(",")})`;
+  return [name, ...findNestedStructs(name)].map(formatStruct).join("");
 }
 
 /** Returns the names of the structs that a type contains at any depth, sorted. */
-function structsIn(name) {
-  const direct = TYPES[name].map(([type]) => type.replace("[]", "")).filter((type) => type in TYPES);
-  return Array.from(new Set([...direct, ...direct.flatMap(structsIn)])).sort();
+function findNestedStructs(name) {
+  const directStructs = TYPES[name].map(([type]) => type.replace("[]", "")).filter((type) => type in TYPES);
+  return Array.from(new Set([...directStructs, ...directStructs.flatMap(findNestedStructs)])).sort();
 }
 
-function fieldsOf(types) {
-  const split = (fields) => fields.split(",").map((field) => field.split(" "));
-  return Object.fromEntries(Object.entries(types).map(([name, fields]) => [name, split(fields)]));
+function parseTypeFields(types) {
+  const splitFields = (fields) => fields.split(",").map((field) => field.split(" "));
+  return Object.fromEntries(Object.entries(types).map(([name, fields]) => [name, splitFields(fields)]));
 }
 
-const snake = (name) => name.replace(/[A-Z]/g, (letter) => `_${letter.toLowerCase()}`);
+const toSnakeCase = (name) => name.replace(/[A-Z]/g, (letter) => `_${letter.toLowerCase()}`);

@@ -1,34 +1,34 @@
 // Queries several servers without letting an unresponsive one delay the caller.
 //
-// A server is a function (method, path, body, abandoned) => { status, bytes }. `abandoned` is an
+// A server is a function (method, path, body, abortSignal) => { status, bytes }. `abortSignal` is an
 // AbortSignal that fires when the caller no longer waits for the response.
 
 /** How long slower servers may still respond after enough responses have arrived. */
-const GRACE_MS = 1_000;
+const GRACE_PERIOD_MS = 1_000;
 /** How long one server is tried alone before the next one is tried as well. */
-const HEDGE_MS = 3_000;
+const HEDGE_DELAY_MS = 3_000;
 
 /**
  * Runs `query(server)` on all servers at once and returns the results that arrived in time.
  * It returns when all have responded, when one result is `conclusive`, or shortly after the
  * results so far are `enough`.
  */
-export function gather(servers, query, { conclusive = () => false, enough = () => false }) {
-  return abandoning(servers, (abandonable) => {
+export function gatherResponses(servers, query, { conclusive = () => false, enough = () => false }) {
+  return withAbortableServers(servers, (abortableServers) => {
     const results = [];
-    let grace;
+    let graceTimer;
     return new Promise((resolve, reject) => {
       const finish = () => resolve([...results]);
-      const take = (result) => {
+      const onResult = (result) => {
         results.push(result);
         if (results.length === servers.length || conclusive(result)) finish();
-        else if (enough(results)) grace ??= setTimeout(finish, GRACE_MS);
+        else if (enough(results)) graceTimer ??= setTimeout(finish, GRACE_PERIOD_MS);
       };
       if (servers.length === 0) finish();
-      for (const server of abandonable) query(server).then(take, reject);
+      for (const server of abortableServers) query(server).then(onResult, reject);
     }).finally(() => {
-      clearTimeout(grace);
-      grace = 0; // late responses must not start another timer
+      clearTimeout(graceTimer);
+      graceTimer = 0; // late responses must not start another timer
     });
   });
 }
@@ -37,41 +37,41 @@ export function gather(servers, query, { conclusive = () => false, enough = () =
  * Runs `attempt(server)` on one server after the other and returns the first result that is not
  * null, or null if there is none. A slow attempt continues while the next one starts.
  */
-export function hedge(servers, attempt) {
-  return abandoning(servers, (waiting) => {
-    let [running, ended, timer] = [0, false, undefined];
+export function hedgeRequests(servers, attempt) {
+  return withAbortableServers(servers, (remainingServers) => {
+    let [runningCount, isDone, timer] = [0, false, undefined];
     return new Promise((resolve, reject) => {
-      const take = (result) => {
-        running--;
+      const onResult = (result) => {
+        runningCount--;
         if (result === null) startNext();
         else resolve(result);
       };
       const startNext = () => {
         clearTimeout(timer);
-        if (ended) return;
-        if (waiting.length > 0) {
-          running++;
-          timer = setTimeout(startNext, HEDGE_MS);
-          attempt(waiting.shift()).then(take, reject);
-        } else if (running === 0) {
+        if (isDone) return;
+        if (remainingServers.length > 0) {
+          runningCount++;
+          timer = setTimeout(startNext, HEDGE_DELAY_MS);
+          attempt(remainingServers.shift()).then(onResult, reject);
+        } else if (runningCount === 0) {
           resolve(null);
         }
       };
       startNext();
     }).finally(() => {
-      ended = true;
+      isDone = true;
       clearTimeout(timer);
     });
   });
 }
 
-/** Returns `work(servers)`, and then abandons the requests that are still open. */
-export async function abandoning(servers, work) {
+/** Returns `callback(servers)`, and then abandons the requests that are still open. */
+export async function withAbortableServers(servers, callback) {
   const controllers = servers.map(() => new AbortController());
-  const bound = (server, at) => (method, path, body) =>
-    server(method, path, body, controllers[at].signal);
+  const bindSignal = (server, index) => (method, path, body) =>
+    server(method, path, body, controllers[index].signal);
   try {
-    return await work(servers.map(bound));
+    return await callback(servers.map(bindSignal));
   } finally {
     for (const controller of controllers) controller.abort();
   }

@@ -5,144 +5,144 @@
 // order. For a duplicate key the last value wins; callers detect duplicates by comparing the text
 // afterwards. Nesting depth is limited.
 
-import { malformed } from "./refused.js";
+import { malformedError } from "./refused.js";
 
 const DEPTH_MAX = 64;
-const SPACE = new Set([" ", "\t", "\n", "\r"]);
-const ESCAPED = { '"': '"', "\\": "\\", "/": "/", b: "\b", f: "\f", n: "\n", r: "\r", t: "\t" };
-const NUMBER = /-?(?:0|[1-9][0-9]*)(\.[0-9]+)?([eE][+-]?[0-9]+)?/y;
-const PLAIN = /[^"\\\u0000-\u001f]*/y;
+const WHITESPACE = new Set([" ", "\t", "\n", "\r"]);
+const ESCAPES = { '"': '"', "\\": "\\", "/": "/", b: "\b", f: "\f", n: "\n", r: "\r", t: "\t" };
+const NUMBER_PATTERN = /-?(?:0|[1-9][0-9]*)(\.[0-9]+)?([eE][+-]?[0-9]+)?/y;
+const UNESCAPED_PATTERN = /[^"\\\u0000-\u001f]*/y;
 
 /** A number with a fraction or an exponent, which no field accepts. */
 export class Fraction {}
 
 /** Parses UTF-8 JSON. Throws `Refused(MALFORMED)` if it is invalid. */
-export function parse(bytes) {
-  return new Reader(textOf(bytes)).document();
+export function parseJson(bytes) {
+  return new JsonReader(decodeUtf8(bytes)).readDocument();
 }
 
 /** Decodes UTF-8. A byte order mark is kept, so that the parser rejects it. */
-export function textOf(bytes) {
+export function decodeUtf8(bytes) {
   try {
     return new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(bytes);
   } catch {
-    throw malformed("the file is not valid UTF-8");
+    throw malformedError("the file is not valid UTF-8");
   }
 }
 
-class Reader {
+class JsonReader {
   constructor(text) {
     this.text = text;
-    this.at = 0;
+    this.position = 0;
   }
 
-  document() {
-    const value = this.value(0);
-    this.space();
-    if (this.at < this.text.length) throw malformed("unexpected data after the JSON document");
+  readDocument() {
+    const value = this.readValue(0);
+    this.skipWhitespace();
+    if (this.position < this.text.length) throw malformedError("unexpected data after the JSON document");
     return value;
   }
 
-  space() {
-    while (SPACE.has(this.text[this.at])) this.at++;
+  skipWhitespace() {
+    while (WHITESPACE.has(this.text[this.position])) this.position++;
   }
 
-  value(depth) {
-    if (depth > DEPTH_MAX) throw malformed("the document is nested too deeply");
-    this.space();
-    const first = this.text[this.at];
-    if (first === "{") return this.object(depth);
-    if (first === "[") return this.array(depth);
-    if (first === '"') return this.string();
-    for (const [word, value] of [["true", true], ["false", false], ["null", null]]) {
-      if (this.text.startsWith(word, this.at)) {
-        this.at += word.length;
+  readValue(depth) {
+    if (depth > DEPTH_MAX) throw malformedError("the document is nested too deeply");
+    this.skipWhitespace();
+    const firstChar = this.text[this.position];
+    if (firstChar === "{") return this.readObject(depth);
+    if (firstChar === "[") return this.readArray(depth);
+    if (firstChar === '"') return this.readString();
+    for (const [keyword, value] of [["true", true], ["false", false], ["null", null]]) {
+      if (this.text.startsWith(keyword, this.position)) {
+        this.position += keyword.length;
         return value;
       }
     }
-    return this.number();
+    return this.readNumber();
   }
 
-  object(depth) {
-    const found = new Map();
-    this.items("}", () => {
-      if (this.text[this.at] !== '"') throw malformed("a JSON object key is not a string");
-      const key = this.string();
-      this.space();
-      if (this.text[this.at++] !== ":") throw malformed("expected a colon after a JSON object key");
-      found.set(key, this.value(depth + 1));
+  readObject(depth) {
+    const entries = new Map();
+    this.readItems("}", () => {
+      if (this.text[this.position] !== '"') throw malformedError("a JSON object key is not a string");
+      const key = this.readString();
+      this.skipWhitespace();
+      if (this.text[this.position++] !== ":") throw malformedError("expected a colon after a JSON object key");
+      entries.set(key, this.readValue(depth + 1));
     });
-    return found;
+    return entries;
   }
 
-  array(depth) {
-    const found = [];
-    this.items("]", () => found.push(this.value(depth + 1)));
-    return found;
+  readArray(depth) {
+    const items = [];
+    this.readItems("]", () => items.push(this.readValue(depth + 1)));
+    return items;
   }
 
-  items(end, item) {
-    this.at++;
-    this.space();
-    if (this.text[this.at] === end) {
-      this.at++;
+  readItems(closingChar, readItem) {
+    this.position++;
+    this.skipWhitespace();
+    if (this.text[this.position] === closingChar) {
+      this.position++;
       return;
     }
     for (;;) {
-      this.space();
-      item();
-      this.space();
-      const next = this.text[this.at++];
-      if (next === end) return;
-      if (next !== ",") throw malformed("expected a comma or the end of a JSON array or object");
+      this.skipWhitespace();
+      readItem();
+      this.skipWhitespace();
+      const nextChar = this.text[this.position++];
+      if (nextChar === closingChar) return;
+      if (nextChar !== ",") throw malformedError("expected a comma or the end of a JSON array or object");
     }
   }
 
-  string() {
+  readString() {
     const parts = [];
-    this.at++;
+    this.position++;
     for (;;) {
-      parts.push(this.match(PLAIN)[0]);
-      const next = this.text[this.at++];
-      if (next === '"') return parts.join("");
-      if (next !== "\\") throw malformed("a JSON string is unterminated or contains a control character");
-      parts.push(this.escape());
+      parts.push(this.match(UNESCAPED_PATTERN)[0]);
+      const nextChar = this.text[this.position++];
+      if (nextChar === '"') return parts.join("");
+      if (nextChar !== "\\") throw malformedError("a JSON string is unterminated or contains a control character");
+      parts.push(this.readEscape());
     }
   }
 
-  escape() {
-    const letter = this.text[this.at++];
+  readEscape() {
+    const letter = this.text[this.position++];
     if (letter !== "u") {
-      if (!Object.hasOwn(ESCAPED, letter)) throw malformed("invalid escape sequence in a JSON string");
-      return ESCAPED[letter];
+      if (!Object.hasOwn(ESCAPES, letter)) throw malformedError("invalid escape sequence in a JSON string");
+      return ESCAPES[letter];
     }
-    const unit = this.unit();
-    if (unit < 0xd800 || unit > 0xdfff) return String.fromCharCode(unit);
-    const pair = unit < 0xdc00 && this.text.startsWith("\\u", this.at);
-    this.at += 2;
-    const second = pair ? this.unit() : 0;
-    if (second < 0xdc00 || second > 0xdfff) throw malformed("unpaired surrogate in a JSON string");
-    return String.fromCharCode(unit, second);
+    const codeUnit = this.readCodeUnit();
+    if (codeUnit < 0xd800 || codeUnit > 0xdfff) return String.fromCharCode(codeUnit);
+    const isSurrogatePair = codeUnit < 0xdc00 && this.text.startsWith("\\u", this.position);
+    this.position += 2;
+    const lowSurrogate = isSurrogatePair ? this.readCodeUnit() : 0;
+    if (lowSurrogate < 0xdc00 || lowSurrogate > 0xdfff) throw malformedError("unpaired surrogate in a JSON string");
+    return String.fromCharCode(codeUnit, lowSurrogate);
   }
 
-  unit() {
-    const digits = this.text.slice(this.at, this.at + 4);
-    if (!/^[0-9a-fA-F]{4}$/.test(digits)) throw malformed("a Unicode escape must have four hex digits");
-    this.at += 4;
+  readCodeUnit() {
+    const digits = this.text.slice(this.position, this.position + 4);
+    if (!/^[0-9a-fA-F]{4}$/.test(digits)) throw malformedError("a Unicode escape must have four hex digits");
+    this.position += 4;
     return parseInt(digits, 16);
   }
 
-  number() {
-    const found = this.match(NUMBER);
-    if (found === null) throw malformed("expected a JSON value");
-    return found[1] === undefined && found[2] === undefined ? BigInt(found[0]) : new Fraction();
+  readNumber() {
+    const match = this.match(NUMBER_PATTERN);
+    if (match === null) throw malformedError("expected a JSON value");
+    return match[1] === undefined && match[2] === undefined ? BigInt(match[0]) : new Fraction();
   }
 
   match(pattern) {
-    pattern.lastIndex = this.at;
-    const found = pattern.exec(this.text);
-    if (found !== null) this.at = pattern.lastIndex;
-    return found;
+    pattern.lastIndex = this.position;
+    const match = pattern.exec(this.text);
+    if (match !== null) this.position = pattern.lastIndex;
+    return match;
   }
 }
 
@@ -150,28 +150,28 @@ class Reader {
  * Serializes a value. With `indent` 2, each member is on its own line; with 0, there is no
  * whitespace.
  */
-export function write(value, indent, level = 0) {
+export function stringifyJson(value, indent, level = 0) {
   if (typeof value === "string") return JSON.stringify(value);
   if (typeof value !== "object" || value === null) return String(value);
-  const list = Array.isArray(value);
+  const isArray = Array.isArray(value);
   const colon = indent > 0 ? ": " : ":";
-  const items = list
-    ? value.map((item) => write(item, indent, level + 1))
-    : Array.from(value, ([key, item]) => JSON.stringify(key) + colon + write(item, indent, level + 1));
-  const [open, close] = list ? "[]" : "{}";
+  const items = isArray
+    ? value.map((item) => stringifyJson(item, indent, level + 1))
+    : Array.from(value, ([key, item]) => JSON.stringify(key) + colon + stringifyJson(item, indent, level + 1));
+  const [open, close] = isArray ? "[]" : "{}";
   if (items.length === 0) return open + close;
   if (indent === 0) return open + items.join(",") + close;
-  const line = `\n${" ".repeat(indent * (level + 1))}`;
-  return `${open}${line}${items.join(`,${line}`)}\n${" ".repeat(indent * level)}${close}`;
+  const lineBreak = `\n${" ".repeat(indent * (level + 1))}`;
+  return `${open}${lineBreak}${items.join(`,${lineBreak}`)}\n${" ".repeat(indent * level)}${close}`;
 }
 
 /** Returns a copy with all keys sorted, so that documents can be compared as text. */
-export function sorted(value) {
-  if (Array.isArray(value)) return value.map(sorted);
+export function sortKeys(value) {
+  if (Array.isArray(value)) return value.map(sortKeys);
   if (!(value instanceof Map)) return value;
   const keys = Array.from(value.keys()).sort();
-  return new Map(keys.map((key) => [key, sorted(value.get(key))]));
+  return new Map(keys.map((key) => [key, sortKeys(value.get(key))]));
 }
 
 /** Removes the whitespace between the tokens of a JSON text. */
-export const minified = (text) => text.replace(/("(?:[^"\\]|\\.)*")|[ \t\n\r]+/gs, (_, quoted) => quoted ?? "");
+export const minifyJson = (text) => text.replace(/("(?:[^"\\]|\\.)*")|[ \t\n\r]+/gs, (_, quoted) => quoted ?? "");

@@ -37,16 +37,16 @@ const LEG = struct("Leg", { debtor: bytes(20), creditor: bytes(20), asset: ASSET
 const OPTIONAL_ASSET = text(0, 12, /^([A-Z][A-Z0-9]{2,})?$/);
 const DATE = int(19_700_101n, 99_991_231n);
 const BUSINESS_DAY = struct("BusinessDay", { date: DATE, open_ms: TIME, customer_cutoff_ms: TIME, interbank_cutoff_ms: TIME, close_ms: TIME });
-const COMMON = { chain: CHAIN, lane: U16, account: bytes(20), id: HASH, valid_until_ms: TIME, payload_root: HASH };
+const COMMON_FIELDS = { chain: CHAIN, lane: U16, account: bytes(20), id: HASH, valid_until_ms: TIME, payload_root: HASH };
 
-function kind(number, name, own) {
-  return struct(name, { ...COMMON, ...own, witnesses: list(WITNESS, 0, 16) }, number);
+function kind(kindNumber, name, fields) {
+  return struct(name, { ...COMMON_FIELDS, ...fields, witnesses: list(WITNESS, 0, 16) }, kindNumber);
 }
 
 /** The newest protocol level that this release understands. Clients state it in each request. */
 export const CLIENT_LEVEL = 7;
 
-export const TRANSACTIONS = {
+export const TRANSACTION_SCHEMAS = {
   OPEN_ACCOUNT: kind(1, "OpenAccount", {
     keys: list(KEY, 1, 10),
     threshold: int(1n, 10n),
@@ -164,4 +164,4 @@ export const TRANSACTIONS = {
 };
 
 /** Returns the name of the kind with this number, or undefined if this release does not know it. */
-export const kindNamed = (number) => Object.keys(TRANSACTIONS).find((name) => BigInt(TRANSACTIONS[name].tag) === number);
+export const findKindName = (kindNumber) => Object.keys(TRANSACTION_SCHEMAS).find((name) => BigInt(TRANSACTION_SCHEMAS[name].tag) === kindNumber);

@@ -1,34 +1,34 @@
 // Verifies inclusion paths in RFC 6962 Merkle trees (docs/reference/wire-formats.md, section 5).
 
-import { concat, equal, sha256 } from "./bytes.js";
+import { bytesEqual, concatBytes, sha256 } from "./bytes.js";
 
-const LEAF = Uint8Array.of(0);
-const NODE = Uint8Array.of(1);
+const LEAF_PREFIX = Uint8Array.of(0);
+const NODE_PREFIX = Uint8Array.of(1);
 
-export const leafHash = (data) => sha256(concat(LEAF, data));
-const nodeHash = (left, right) => sha256(concat(NODE, left, right));
+export const hashLeaf = (data) => sha256(concatBytes(LEAF_PREFIX, data));
+const hashNode = (left, right) => sha256(concatBytes(NODE_PREFIX, left, right));
 
 /**
  * Computes the root from the leaf at `index` and its path, without knowing the tree size. Returns
  * null if no tree has such a path.
  */
-export function rootOfPath(leaf, index, path) {
-  let node = index;
+export function computeRootFromPath(leaf, index, path) {
+  let nodeIndex = index;
   let hash = leaf;
-  for (let left = path.length; left > 0; left--) {
-    const sibling = path[path.length - left];
-    if ((node & 1n) === 0n && bitCount(node) < left) {
-      hash = nodeHash(hash, sibling);
-    } else if (node > 0n) {
+  for (let remaining = path.length; remaining > 0; remaining--) {
+    const sibling = path[path.length - remaining];
+    if ((nodeIndex & 1n) === 0n && countSetBits(nodeIndex) < remaining) {
+      hash = hashNode(hash, sibling);
+    } else if (nodeIndex > 0n) {
       // On the right edge only left siblings remain, so an even node moves up without a sibling.
-      while ((node & 1n) === 0n) node >>= 1n;
-      hash = nodeHash(sibling, hash);
+      while ((nodeIndex & 1n) === 0n) nodeIndex >>= 1n;
+      hash = hashNode(sibling, hash);
     } else {
       return null;
     }
-    node >>= 1n;
+    nodeIndex >>= 1n;
   }
-  return node === 0n ? hash : null;
+  return nodeIndex === 0n ? hash : null;
 }
 
 /**
@@ -37,28 +37,28 @@ export function rootOfPath(leaf, index, path) {
  */
 export function verifyInclusion(leaf, index, size, path, root) {
   if (index >= size) return false;
-  let node = index;
-  let last = size - 1n;
+  let nodeIndex = index;
+  let lastIndex = size - 1n;
   let hash = leaf;
   for (const sibling of path) {
-    if (last === 0n) return false;
-    if ((node & 1n) === 1n || node === last) {
-      hash = nodeHash(sibling, hash);
-      while ((node & 1n) === 0n && node > 0n) {
-        node >>= 1n;
-        last >>= 1n;
+    if (lastIndex === 0n) return false;
+    if ((nodeIndex & 1n) === 1n || nodeIndex === lastIndex) {
+      hash = hashNode(sibling, hash);
+      while ((nodeIndex & 1n) === 0n && nodeIndex > 0n) {
+        nodeIndex >>= 1n;
+        lastIndex >>= 1n;
       }
     } else {
-      hash = nodeHash(hash, sibling);
+      hash = hashNode(hash, sibling);
     }
-    node >>= 1n;
-    last >>= 1n;
+    nodeIndex >>= 1n;
+    lastIndex >>= 1n;
   }
-  return last === 0n && equal(hash, root);
+  return lastIndex === 0n && bytesEqual(hash, root);
 }
 
-function bitCount(value) {
+function countSetBits(value) {
   let count = 0;
-  for (let rest = value; rest > 0n; rest &= rest - 1n) count++;
+  for (let bits = value; bits > 0n; bits &= bits - 1n) count++;
   return count;
 }

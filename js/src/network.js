@@ -5,36 +5,36 @@
 // is therefore safe to repeat a call that has an id or pays a single-use request. Other calls make
 // a new payment each time, so their errors carry the id with which to retry.
 
-import { decimalOf, minorOf } from "./amounts.js";
-import { bigEndian, compare, fromHex, tagged, toHex, utf8 } from "./bytes.js";
-import { encodeTransaction, genesisFromBytes, proofFromBytes } from "./document.js";
-import { digestOf, typedDataOf } from "./eip712.js";
-import { accountOf, idOf, underId } from "./ids.js";
-import { legsOf } from "./legs.js";
-import { paymentOptions } from "./options.js";
+import { formatDecimal, parseAmount } from "./amounts.js";
+import { compareBytes, encodeUtf8, fromHex, taggedHash, toBigEndian, toHex } from "./bytes.js";
+import { encodeTransaction, parseGenesis, parseProof } from "./document.js";
+import { buildTypedData, hashTransaction } from "./eip712.js";
+import { parseAccountId, toIdBytes, withIdempotencyKey } from "./ids.js";
+import { getLegs } from "./legs.js";
+import { parsePaymentOptions } from "./options.js";
 import { Refused } from "./refused.js";
-import { attemptId, notSigned, readRequest, uncheckedRequest } from "./request.js";
-import { instructionFor, paysRequest } from "./request_terms.js";
+import { deriveAttemptId, parseUnverifiedRequest, readRequest, unsignedBadgeError } from "./request.js";
+import { buildInstruction, isPaymentOfRequest } from "./request_terms.js";
 import { RootKeys } from "./root_keys.js";
 import { ServerClient } from "./server_client.js";
-import { localSigner, publicKeyOf, witnessOf } from "./signer.js";
-import { isPayeesSplit, notPayeesSplit } from "./split_signer.js";
+import { createLocalSigner, createWitness, getSignerPublicKey } from "./signer.js";
+import { isSplitSignedByPayee, unsignedSplitError } from "./split_signer.js";
 import { OutcomeUnknown } from "./unknown.js";
-import { networkOf } from "./verify.js";
+import { deriveNetwork } from "./verify.js";
 
-const VALID_MS = 600_000;
-const CLOCK_MS = 300_000;
+const DEFAULT_VALIDITY_MS = 600_000;
+const CLOCK_SKEW_MS = 300_000;
 /** Subtracted from the longest validity, because the nodes' clocks may be behind this one. */
 const CLOCK_MARGIN_MS = 60_000;
 /** Interval between two queries for the final outcome of a held payment. */
-const POLL_MS = 2_000;
+const POLL_INTERVAL_MS = 2_000;
 const ATTEMPTS_MAX = 1_000;
 const PRIORITY_NORMAL = 0n;
 /** The value for cancelling, in both a `Decide` and a `Resolve`. */
 const CANCEL = 3n;
 /** The reasons with which the payee or the payer ends a pending payment on purpose. */
-const WITHDRAWN = ["VOIDED", "CANCELLED"];
-const ZERO = new Uint8Array(32);
+const WITHDRAWAL_REASONS = ["VOIDED", "CANCELLED"];
+const ZERO_HASH = new Uint8Array(32);
 
 export { OutcomeUnknown };
 
@@ -46,13 +46,13 @@ export class Network {
   /** `nodes` and `books`: one function for each server, as `gather.js` describes it. */
   constructor({ genesis, nodes, books = [], secret, signer, account = null }) {
     if (secret && signer) throw new Refused("BAD_FIELD", "pass `secret` or `signer`, not both");
-    this.network = networkOf(genesisFromBytes(typeof genesis === "string" ? utf8(genesis) : genesis));
+    this.network = deriveNetwork(parseGenesis(typeof genesis === "string" ? encodeUtf8(genesis) : genesis));
     this.nodes = nodes;
     this.books = books;
     this.secret = typeof secret === "string" ? fromHex(secret.replace(/^0x/, "")) : secret;
-    this.#signer = secret ? localSigner(this.secret) : signer;
-    this.key = publicKeyOf(this.#signer);
-    this.account = account?.replace(/^0x/, "").toLowerCase() ?? this.#rootAccount();
+    this.#signer = secret ? createLocalSigner(this.secret) : signer;
+    this.key = getSignerPublicKey(this.#signer);
+    this.account = account?.replace(/^0x/, "").toLowerCase() ?? this.#deriveRootAccount();
     // Matching responses needed to include an honest node: f+1, or all nodes if fewer are
     // configured.
     this.needed = Math.max(1, Math.min(Math.floor((this.network.members.count - 1) / 3) + 1, nodes.length));
@@ -73,10 +73,10 @@ export class Network {
    * `Refused` if it is invalid.
    */
   async confirmRequest(text) {
-    const asked = uncheckedRequest(text, this.network);
-    const refusal = await this.#distrust(asked);
-    if (refusal !== null) throw refusal;
-    return asked;
+    const request = parseUnverifiedRequest(text, this.network);
+    const signatureError = await this.#findSignatureError(request);
+    if (signatureError !== null) throw signatureError;
+    return request;
   }
 
   /**
@@ -86,17 +86,17 @@ export class Network {
    * outcome is HELD with the reason AWAITING_CAPTURE.
    */
   async payRequest(text, amount = null, options = {}) {
-    const { id, mayWait, again } = paymentOptions(options, { mayWait: false, again: false });
-    const asked = uncheckedRequest(text, this.network);
-    const minor = amount === null ? asked.amountMinor : minorOf(this.network, amount, asked.asset);
-    if (minor === 0n) throw new Refused("BAD_FIELD", "the request has no fixed amount; pass the amount to pay");
-    if (asked.amountMinor !== 0n && asked.amountMinor !== minor) throw new Refused("BAD_FIELD", "the amount differs from the amount in the request");
-    if (asked.capture === "manual" && !mayWait) {
+    const { id, mayWait, again } = parsePaymentOptions(options, { mayWait: false, again: false });
+    const request = parseUnverifiedRequest(text, this.network);
+    const amountMinor = amount === null ? request.amountMinor : parseAmount(this.network, amount, request.asset);
+    if (amountMinor === 0n) throw new Refused("BAD_FIELD", "the request has no fixed amount; pass the amount to pay");
+    if (request.amountMinor !== 0n && request.amountMinor !== amountMinor) throw new Refused("BAD_FIELD", "the amount differs from the amount in the request");
+    if (request.capture === "manual" && !mayWait) {
       throw new Refused("BAD_FIELD", "the payee captures this payment later, so its outcome is not final; pass { mayWait: true }");
     }
-    if (asked.several) return underId(id, (named) => this.#payRequest(asked, minor, named, { mayWait, again }));
+    if (request.several) return withIdempotencyKey(id, (idBytes) => this.#payRequest(request, amountMinor, idBytes, { mayWait, again }));
     if (id !== null) throw new Refused("BAD_FIELD", "do not pass an id for a single-use request; it is paid at most once");
-    return this.#payRequest(asked, minor, new Uint8Array(), { mayWait, again });
+    return this.#payRequest(request, amountMinor, new Uint8Array(), { mayWait, again });
   }
 
   /**
@@ -104,17 +104,17 @@ export class Network {
    * most once. Throws `Refused` if a different payment has used the key.
    */
   async pay(payee, amount, asset, options = {}) {
-    const now = Date.now(); // the deadline is measured from before the lookup
-    const { id, mayWait, validForMs } = paymentOptions(options, { mayWait: false, validForMs: null });
-    const fields = { creditor: accountOf(payee), amount_minor: minorOf(this.network, amount, asset), asset };
-    const until = BigInt(now + this.#validity(mayWait, validForMs));
-    const kind = mayWait ? holdable(ZERO) : { kind: "TRANSFER", settle_by_ms: 0n };
-    return underId(id, async (named) => {
-      const before = id === null ? null : await this.#servers.lookUp(named, { forEver: false });
-      const outcome = before ?? (await this.#send({ ...kind, ...fields, id: named, valid_until_ms: until }));
-      const meant = [toHex(fields.creditor), decimalOf(this.network, fields.amount_minor, asset), asset];
-      if (`${[outcome.payee, outcome.amount, outcome.asset]}` !== `${meant}` || outcome.capturer !== null) throw idTaken(outcome);
-      return finalUnless(mayWait, outcome);
+    const nowMs = Date.now(); // the deadline is measured from before the lookup
+    const { id, mayWait, validForMs } = parsePaymentOptions(options, { mayWait: false, validForMs: null });
+    const fields = { creditor: parseAccountId(payee), amount_minor: parseAmount(this.network, amount, asset), asset };
+    const validUntilMs = BigInt(nowMs + this.#computeValidityMs(mayWait, validForMs));
+    const kindFields = mayWait ? buildHoldableFields(ZERO_HASH) : { kind: "TRANSFER", settle_by_ms: 0n };
+    return withIdempotencyKey(id, async (idBytes) => {
+      const existingOutcome = id === null ? null : await this.#servers.lookUp(idBytes, { forEver: false });
+      const outcome = existingOutcome ?? (await this.#signAndSubmit({ ...kindFields, ...fields, id: idBytes, valid_until_ms: validUntilMs }));
+      const expectedTerms = [toHex(fields.creditor), formatDecimal(this.network, fields.amount_minor, asset), asset];
+      if (`${[outcome.payee, outcome.amount, outcome.asset]}` !== `${expectedTerms}` || outcome.capturer !== null) throw idTakenError(outcome);
+      return requireFinalUnlessWaiting(mayWait, outcome);
     });
   }
 
@@ -122,151 +122,151 @@ export class Network {
   async outcomeOf(payment) {
     const id = typeof payment === "object" ? payment?.id : payment;
     if ((id ?? null) === null) throw new Refused("BAD_FIELD", "pass a payment's outcome or its id");
-    const found = await this.#servers.lookUp(idOf(id), { forEver: true });
-    if (found !== null && (payment.digest ?? found.digest) !== found.digest) {
+    const outcome = await this.#servers.lookUp(toIdBytes(id), { forEver: true });
+    if (outcome !== null && (payment.digest ?? outcome.digest) !== outcome.digest) {
       throw new OutcomeUnknown("a later payment has reused this id: check the account's history");
     }
-    return found;
+    return outcome;
   }
 
   /** Waits for the final outcome of a held payment. Throws `OutcomeUnknown` after `timeoutMs`. */
   async waitForOutcome(payment, { timeoutMs = Infinity } = {}) {
-    const untilMs = Date.now() + timeoutMs;
+    const deadlineMs = Date.now() + timeoutMs;
     for (;;) {
-      let why;
+      let reason;
       try {
-        const found = await this.outcomeOf(payment);
-        if (found?.final) return found;
-        why = found === null ? "no payment has this id yet" : `it is ${found.status.toLowerCase()}`;
+        const outcome = await this.outcomeOf(payment);
+        if (outcome?.final) return outcome;
+        reason = outcome === null ? "no payment has this id yet" : `it is ${outcome.status.toLowerCase()}`;
       } catch (error) {
         if (!(error instanceof OutcomeUnknown)) throw error;
-        why = error.message;
+        reason = error.message;
       }
-      const leftMs = untilMs - Date.now();
-      if (!(leftMs > 0)) throw new OutcomeUnknown(`the payment has no final outcome yet (${why})`);
-      await new Promise((resolve) => setTimeout(resolve, Math.min(POLL_MS, leftMs)));
+      const remainingMs = deadlineMs - Date.now();
+      if (!(remainingMs > 0)) throw new OutcomeUnknown(`the payment has no final outcome yet (${reason})`);
+      await new Promise((resolve) => setTimeout(resolve, Math.min(POLL_INTERVAL_MS, remainingMs)));
     }
   }
 
   /** Cancels a held payment and returns its final outcome, which is SETTLED if it was released first. */
   async cancel(payment) {
-    const found = await this.outcomeOf(payment);
-    if (found === null) throw new Refused("NOT_WAITING", "this account has no payment with this id");
-    if (found.final) return found;
-    const { transaction } = proofFromBytes(utf8(found.receipt), "receipt");
-    const until = BigInt(Date.now() + this.#validity(false, null));
-    const about = { id: idOf(null), valid_until_ms: until, payment: fromHex(found.digest) };
-    const decision = await this.#send({ ...about, ...cancellationOf(transaction) });
+    const outcome = await this.outcomeOf(payment);
+    if (outcome === null) throw new Refused("NOT_WAITING", "this account has no payment with this id");
+    if (outcome.final) return outcome;
+    const { transaction } = parseProof(encodeUtf8(outcome.receipt), "receipt");
+    const validUntilMs = BigInt(Date.now() + this.#computeValidityMs(false, null));
+    const commonFields = { id: toIdBytes(null), valid_until_ms: validUntilMs, payment: fromHex(outcome.digest) };
+    const decision = await this.#signAndSubmit({ ...commonFields, ...buildCancellation(transaction) });
     if (decision.status !== "SETTLED" && !["NOT_WAITING", "NOT_PENDING"].includes(decision.reason)) {
       throw new Refused(decision.reason, "the ledger rejected the cancellation");
     }
-    return { ...(await this.waitForOutcome(found, { timeoutMs: CLOCK_MARGIN_MS })), before: decision.status !== "SETTLED" };
+    return { ...(await this.waitForOutcome(outcome, { timeoutMs: CLOCK_MARGIN_MS })), before: decision.status !== "SETTLED" };
   }
 
   /** Returns the error for a request that the current keys have not signed, or null. */
-  async #distrust(asked) {
-    if (!(await this.rootKeys.haveSigned(asked))) return notSigned(asked, "current");
-    return (await isPayeesSplit(asked, this.nodes, this.needed)) ? null : notPayeesSplit();
+  async #findSignatureError(request) {
+    if (!(await this.rootKeys.haveSigned(request))) return unsignedBadgeError(request, "current");
+    return (await isSplitSignedByPayee(request, this.nodes, this.needed)) ? null : unsignedSplitError();
   }
 
-  async #payRequest(asked, minor, named, { mayWait, again }) {
-    const refusal = await this.#distrust(asked);
-    let withdrawn = null; // the latest attempt, once one was voided or cancelled
-    for (let number = 0; number < ATTEMPTS_MAX; number++) {
-      const id = attemptId(asked, this.account, number, named);
+  async #payRequest(request, amountMinor, idBytes, { mayWait, again }) {
+    const signatureError = await this.#findSignatureError(request);
+    let withdrawnOutcome = null; // the latest attempt, once one was voided or cancelled
+    for (let attempt = 0; attempt < ATTEMPTS_MAX; attempt++) {
+      const id = deriveAttemptId(request, this.account, attempt, idBytes);
       // The request may have been paid while its credential was valid, so look it up anyway. A
       // payer who was only told to ask for a new request would pay twice.
-      const maySend = refusal === null && withdrawn === null;
-      const outcome = maySend ? await this.#attempt(asked, minor, id, mayWait) : await this.#servers.lookUp(id, { forEver: true });
-      if (outcome === null && withdrawn !== null) return withdrawn;
-      if (outcome === null) throw refusal;
+      const maySend = signatureError === null && withdrawnOutcome === null;
+      const outcome = maySend ? await this.#attemptPayment(request, amountMinor, id, mayWait) : await this.#servers.lookUp(id, { forEver: true });
+      if (outcome === null && withdrawnOutcome !== null) return withdrawnOutcome;
+      if (outcome === null) throw signatureError;
       const failedBefore = outcome.before && outcome.final && outcome.status !== "SETTLED";
-      if (failedBefore && !again && (withdrawn !== null || WITHDRAWN.includes(outcome.reason))) withdrawn = outcome;
+      if (failedBefore && !again && (withdrawnOutcome !== null || WITHDRAWAL_REASONS.includes(outcome.reason))) withdrawnOutcome = outcome;
       if (failedBefore) continue;
-      if (!paysRequest(outcome, asked)) throw idTaken(outcome);
-      return finalUnless(mayWait, outcome);
+      if (!isPaymentOfRequest(outcome, request)) throw idTakenError(outcome);
+      return requireFinalUnlessWaiting(mayWait, outcome);
     }
     throw new Refused("BAD_FIELD", "too many attempts were rejected; ask the payee for a new request");
   }
 
-  async #attempt(asked, minor, id, mayWait) {
-    const now = Date.now(); // the deadline is measured from before the lookup
-    const longest = Number(this.network.genesis.parameters.max_validity_ms);
-    const plain = asked.capture === "automatic" && asked.split.length === 0;
-    const until = now + this.#validity(mayWait && plain, null);
-    const reserved = until + Math.min(CLOCK_MS, longest / 10) < asked.madeMs + 2 * longest;
-    const ended = now >= asked.untilMs;
-    const before = await this.#servers.lookUp(id, { forEver: true }).catch((error) => {
+  async #attemptPayment(request, amountMinor, id, mayWait) {
+    const nowMs = Date.now(); // the deadline is measured from before the lookup
+    const maxValidityMs = Number(this.network.genesis.parameters.max_validity_ms);
+    const isPlainPayment = request.capture === "automatic" && request.split.length === 0;
+    const validUntilMs = nowMs + this.#computeValidityMs(mayWait && isPlainPayment, null);
+    const isIdReserved = validUntilMs + Math.min(CLOCK_SKEW_MS, maxValidityMs / 10) < request.madeMs + 2 * maxValidityMs;
+    const isExpired = nowMs >= request.untilMs;
+    const existingOutcome = await this.#servers.lookUp(id, { forEver: true }).catch((error) => {
       // While the ledger reserves the id, the lookup only avoids a needless signature and rejection.
-      if (error instanceof OutcomeUnknown && reserved && !ended && !mayWait) return null;
+      if (error instanceof OutcomeUnknown && isIdReserved && !isExpired && !mayWait) return null;
       throw error;
     });
-    if (before !== null) return before;
-    if (ended) throw new Refused("SETTLE_BY_PASSED", "the request has expired; ask the payee for a new one");
-    if (!plain) return this.#send({ id, ...instructionFor(asked, this.account, minor, { nowMs: now, validUntilMs: until, mayWait }) });
-    const fields = { creditor: asked.badge.account, amount_minor: minor, asset: asked.asset, id };
+    if (existingOutcome !== null) return existingOutcome;
+    if (isExpired) throw new Refused("SETTLE_BY_PASSED", "the request has expired; ask the payee for a new one");
+    if (!isPlainPayment) return this.#signAndSubmit({ id, ...buildInstruction(request, this.account, amountMinor, { nowMs, validUntilMs, mayWait }) });
+    const fields = { creditor: request.badge.account, amount_minor: amountMinor, asset: request.asset, id };
     if (mayWait) {
-      const deadline = BigInt(Math.min(until, asked.untilMs));
-      return this.#send({ ...fields, ...holdable(asked.commitment), valid_until_ms: deadline });
+      const deadline = BigInt(Math.min(validUntilMs, request.untilMs));
+      return this.#signAndSubmit({ ...fields, ...buildHoldableFields(request.commitment), valid_until_ms: deadline });
     }
-    const transfer = { kind: "TRANSFER", payload_root: asked.commitment, settle_by_ms: BigInt(asked.untilMs) };
-    return this.#send({ ...fields, ...transfer, valid_until_ms: BigInt(until) });
+    const transferFields = { kind: "TRANSFER", payload_root: request.commitment, settle_by_ms: BigInt(request.untilMs) };
+    return this.#signAndSubmit({ ...fields, ...transferFields, valid_until_ms: BigInt(validUntilMs) });
   }
 
   /** Returns a transaction's validity in milliseconds. A held payment expires at the end of it. */
-  #validity(mayWait, wantedMs) {
-    const longest = Number(this.network.genesis.parameters.max_validity_ms);
-    if (wantedMs === null) {
-      return mayWait ? Math.max(longest - CLOCK_MARGIN_MS, Math.floor(longest / 2)) : Math.min(VALID_MS, longest);
+  #computeValidityMs(mayWait, requestedMs) {
+    const maxValidityMs = Number(this.network.genesis.parameters.max_validity_ms);
+    if (requestedMs === null) {
+      return mayWait ? Math.max(maxValidityMs - CLOCK_MARGIN_MS, Math.floor(maxValidityMs / 2)) : Math.min(DEFAULT_VALIDITY_MS, maxValidityMs);
     }
-    if (Number.isInteger(wantedMs) && wantedMs > 0 && wantedMs <= longest) return wantedMs;
-    throw new Refused("BAD_FIELD", `validForMs must be a whole number from 1 to ${longest}`);
+    if (Number.isInteger(requestedMs) && requestedMs > 0 && requestedMs <= maxValidityMs) return requestedMs;
+    throw new Refused("BAD_FIELD", `validForMs must be a whole number from 1 to ${maxValidityMs}`);
   }
 
-  async #send(fields) {
+  async #signAndSubmit(fields) {
     const { chain, genesis, separator } = this.network;
-    const envelope = { chain, lane: genesis.lane, account: fromHex(this.account), payload_root: ZERO };
-    const transfer = { ...envelope, ...fields, witnesses: [] };
-    const digest = digestOf(separator, transfer);
-    transfer.witnesses = [await witnessOf(this.#signer, digest, typedDataOf(this.network, transfer))];
-    const outcome = await this.#servers.submit(toHex(encodeTransaction(transfer)), transfer, digest).catch(async (error) => {
+    const envelope = { chain, lane: genesis.lane, account: fromHex(this.account), payload_root: ZERO_HASH };
+    const transaction = { ...envelope, ...fields, witnesses: [] };
+    const digest = hashTransaction(separator, transaction);
+    transaction.witnesses = [await createWitness(this.#signer, digest, buildTypedData(this.network, transaction))];
+    const outcome = await this.#servers.submit(toHex(encodeTransaction(transaction)), transaction, digest).catch(async (error) => {
       // An overloaded node also refuses a resubmission. Look for a receipt, so that a settled
       // payment is never reported as refused.
-      const earlier = error instanceof Refused ? await this.#servers.findReceipt(transfer.id) : null;
-      if (earlier === null) throw error;
-      return earlier;
+      const existingOutcome = error instanceof Refused ? await this.#servers.findReceipt(transaction.id) : null;
+      if (existingOutcome === null) throw error;
+      return existingOutcome;
     });
     if (outcome.reason !== "ID_TAKEN") return outcome;
-    const first = await this.#servers.findReceipt(transfer.id);
-    if (first === null) throw new OutcomeUnknown("this id was already used, but no server returned its receipt; do not pay by another method");
-    return first;
+    const originalOutcome = await this.#servers.findReceipt(transaction.id);
+    if (originalOutcome === null) throw new OutcomeUnknown("this id was already used, but no server returned its receipt; do not pay by another method");
+    return originalOutcome;
   }
 
-  #rootAccount() {
+  #deriveRootAccount() {
     if (this.key === null) throw new Refused("BAD_FIELD", "pass `account`, or a signer with a `publicKey`");
-    const own = this.network.genesis.participants.find(({ keys }) => keys.some((key) => compare(key, this.key) === 0));
-    if (own === undefined) throw new Refused("BAD_FIELD", "this key does not belong to a bank's root account; pass `account` as well");
-    return toHex(tagged("account-id", bigEndian(this.network.chain, 8), bigEndian(own.id, 4), bigEndian(0n, 8)).subarray(0, 20));
+    const bank = this.network.genesis.participants.find(({ keys }) => keys.some((key) => compareBytes(key, this.key) === 0));
+    if (bank === undefined) throw new Refused("BAD_FIELD", "this key does not belong to a bank's root account; pass `account` as well");
+    return toHex(taggedHash("account-id", toBigEndian(this.network.chain, 8), toBigEndian(bank.id, 4), toBigEndian(0n, 8)).subarray(0, 20));
   }
 }
 
 /** The fields that make a transaction a payment that may be held. */
-const holdable = (request) => ({ kind: "PAYMENT", priority: PRIORITY_NORMAL, request });
+const buildHoldableFields = (request) => ({ kind: "PAYMENT", priority: PRIORITY_NORMAL, request });
 
 /** Returns the fields of the transaction with which the payer cancels a pending payment. */
-function cancellationOf(payment) {
-  const own = legsOf(payment).filter((leg) => leg.own);
-  const [{ creditor, asset }] = own;
-  const total = own.reduce((sum, leg) => sum + (leg.asset === asset ? leg.amount_minor : 0n), 0n);
-  if (payment.kind !== "INSTRUCTION") return { kind: "DECIDE", creditor, asset, amount_minor: total, verdict: CANCEL };
-  return { kind: "RESOLVE", payer: payment.account, payment_id: payment.id, action: CANCEL, asset, amount_minor: total };
+function buildCancellation(payment) {
+  const ownLegs = getLegs(payment).filter((leg) => leg.own);
+  const [{ creditor, asset }] = ownLegs;
+  const totalMinor = ownLegs.reduce((sum, leg) => sum + (leg.asset === asset ? leg.amount_minor : 0n), 0n);
+  if (payment.kind !== "INSTRUCTION") return { kind: "DECIDE", creditor, asset, amount_minor: totalMinor, verdict: CANCEL };
+  return { kind: "RESOLVE", payer: payment.account, payment_id: payment.id, action: CANCEL, asset, amount_minor: totalMinor };
 }
 
-const idTaken = ({ place }) =>
+const idTakenError = ({ place }) =>
   new Refused("ID_TAKEN", `this payment was not made: its id was already used by a different transaction, at ${place}`);
 
 /** Only a caller that passed `mayWait` receives an outcome that is not final. */
-function finalUnless(mayWait, outcome) {
+function requireFinalUnlessWaiting(mayWait, outcome) {
   if (outcome.final || mayWait) return outcome;
   const status = outcome.status.toLowerCase();
   throw new OutcomeUnknown(`an earlier payment with this id is ${status}; repeat this call later`);

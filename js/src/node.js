@@ -18,12 +18,12 @@ import { Refused } from "./refused.js";
 
 export { Network, OutcomeUnknown } from "./network.js";
 export { Refused } from "./refused.js";
-export { paymentVerdictOf as verdictOf } from "./verdict.js";
+export { verifyPaymentProof as verdictOf } from "./verdict.js";
 
 /** Time limits for the TCP and TLS handshakes, and for a whole request including them. */
-const CONNECT_MS = 10_000;
-const ANSWER_MS = 30_000;
-const ANSWER_BYTES_MAX = 16 * 1024 * 1024;
+const CONNECT_TIMEOUT_MS = 10_000;
+const RESPONSE_TIMEOUT_MS = 30_000;
+const RESPONSE_BYTES_MAX = 16 * 1024 * 1024;
 const SCRYPT_BYTES_MAX = 1024 ** 3;
 
 /**
@@ -34,106 +34,106 @@ const SCRYPT_BYTES_MAX = 1024 ** 3;
  * `signer` hook. A bank's customer also passes `account`.
  */
 export async function open(folder, { as = "", keystore, password, secret, signer, token, account = null } = {}) {
-  const file = folder.endsWith(".json") ? folder : join(folder, "network.json");
-  const home = dirname(file);
-  const network = JSON.parse(readFileSync(file, "utf8"));
-  const lines = (name) => readFileSync(join(home, name), "utf8").split(/\r?\n/, 1)[0];
-  const named = keystore ?? join(home, `wallets/${as}.keystore.json`);
-  const stored = () => secretOf(JSON.parse(readFileSync(named, "utf8")), password ?? lines(`wallets/${as}.password`));
-  const opened = secret ?? (signer ? undefined : stored());
-  const bearer = token ?? (existsSync(join(home, `tokens/${as}.jwt`)) ? lines(`tokens/${as}.jwt`).trim() : "");
-  const ways = (entries) => (Array.isArray(entries) ? entries : []).map((entry) => pinned(entry, bearer));
-  const genesis = readFileSync(join(home, network.genesis));
-  return new Network({ genesis, nodes: ways(network.endpoints), books: ways(booksOf(network, bearer)), secret: opened, signer, account });
+  const configPath = folder.endsWith(".json") ? folder : join(folder, "network.json");
+  const configDir = dirname(configPath);
+  const config = JSON.parse(readFileSync(configPath, "utf8"));
+  const readFirstLine = (name) => readFileSync(join(configDir, name), "utf8").split(/\r?\n/, 1)[0];
+  const keystorePath = keystore ?? join(configDir, `wallets/${as}.keystore.json`);
+  const loadSecret = () => decryptKeystore(JSON.parse(readFileSync(keystorePath, "utf8")), password ?? readFirstLine(`wallets/${as}.password`));
+  const secretKey = secret ?? (signer ? undefined : loadSecret());
+  const bearerToken = token ?? (existsSync(join(configDir, `tokens/${as}.jwt`)) ? readFirstLine(`tokens/${as}.jwt`).trim() : "");
+  const createTransports = (entries) => (Array.isArray(entries) ? entries : []).map((entry) => createPinnedTransport(entry, bearerToken));
+  const genesis = readFileSync(join(configDir, config.genesis));
+  return new Network({ genesis, nodes: createTransports(config.endpoints), books: createTransports(selectBooksEndpoints(config, bearerToken)), secret: secretKey, signer, account });
 }
 
 /**
  * Returns the books instances to ask: the shards that list the token's bank, or else all instances.
  * A shard refuses a request about another shard's account, and never reports its id as unused.
  */
-function booksOf({ books, book_shards: shards }, token) {
-  const [full, sharded] = [books, shards].map((entries) => (Array.isArray(entries) ? entries : []));
+function selectBooksEndpoints({ books, book_shards: shards }, token) {
+  const [fullInstances, shardInstances] = [books, shards].map((entries) => (Array.isArray(entries) ? entries : []));
   let bank;
   try {
     bank = JSON.parse(Buffer.from(token.split(".")[1], "base64url")).participant;
   } catch {
     // Without a readable claim, every shard is asked.
   }
-  const own = sharded.filter((entry) => entry.banks?.includes(bank));
-  return own.length > 0 ? own : [...sharded, ...full];
+  const ownShards = shardInstances.filter((entry) => entry.banks?.includes(bank));
+  return ownShards.length > 0 ? ownShards : [...shardInstances, ...fullInstances];
 }
 
 /**
  * Returns a request function for one server. Its TLS key is checked before the token or any other
  * data is sent.
  */
-function pinned({ name, url, tls_key_hash: pin }, token) {
+function createPinnedTransport({ name, url, tls_key_hash: pinnedKeyHash }, token) {
   const agent = new Agent({ keepAlive: true, maxSockets: 8 });
   agent.createConnection = (options, done) => {
     const socket = connect({ ...options, rejectUnauthorized: false, minVersion: "TLSv1.3" });
-    const late = () => socket.destroy(new Error(`${name} did not complete the TLS handshake`));
-    const timer = setTimeout(late, CONNECT_MS).unref();
+    const onTimeout = () => socket.destroy(new Error(`${name} did not complete the TLS handshake`));
+    const timer = setTimeout(onTimeout, CONNECT_TIMEOUT_MS).unref();
     socket.unref(); // only the timer of a request that is still awaited keeps the process alive
     socket.once("error", done);
     socket.once("secureConnect", () => {
       clearTimeout(timer);
       socket.removeListener("error", done);
       const key = socket.getPeerX509Certificate().publicKey.export({ type: "spki", format: "der" });
-      const genuine = createHash("sha256").update(key).digest("hex") === pin.replace(/^0x/, "").toLowerCase();
-      if (genuine) return done(null, socket);
+      const matchesPin = createHash("sha256").update(key).digest("hex") === pinnedKeyHash.replace(/^0x/, "").toLowerCase();
+      if (matchesPin) return done(null, socket);
       socket.destroy();
       done(new Error(`the TLS key of ${name} does not match network.json`));
     });
   };
   const headers = { Authorization: `Bearer ${token}`, "Tallystick-Level": String(CLIENT_LEVEL) };
-  return (method, path, body, abandoned) => {
+  return (method, path, body, abortSignal) => {
     let timer;
     return new Promise((resolve, reject) => {
       let sent = false;
       const fail = (error) => reject(Object.assign(error, { sent }));
-      const typed = body === null ? headers : { ...headers, "Content-Type": "application/json", "Content-Length": Buffer.byteLength(body) };
-      const call = request(new URL(path, url), { method, agent, headers: typed }, (answer) => {
-        const pieces = [];
+      const requestHeaders = body === null ? headers : { ...headers, "Content-Type": "application/json", "Content-Length": Buffer.byteLength(body) };
+      const clientRequest = request(new URL(path, url), { method, agent, headers: requestHeaders }, (response) => {
+        const chunks = [];
         let size = 0;
-        answer.on("data", (piece) => {
-          size += piece.length;
-          if (size > ANSWER_BYTES_MAX) call.destroy(new Error(`the response from ${name} is too large`));
-          pieces.push(piece);
+        response.on("data", (chunk) => {
+          size += chunk.length;
+          if (size > RESPONSE_BYTES_MAX) clientRequest.destroy(new Error(`the response from ${name} is too large`));
+          chunks.push(chunk);
         });
-        answer.on("end", () => resolve({ status: answer.statusCode, bytes: new Uint8Array(Buffer.concat(pieces)) }));
-        answer.on("error", fail);
+        response.on("end", () => resolve({ status: response.statusCode, bytes: new Uint8Array(Buffer.concat(chunks)) }));
+        response.on("error", fail);
       });
       timer = setTimeout(() => {
-        call.destroy();
-        fail(new Error(`${name} did not respond within ${ANSWER_MS / 1000} s`));
-      }, ANSWER_MS);
+        clientRequest.destroy();
+        fail(new Error(`${name} did not respond within ${RESPONSE_TIMEOUT_MS / 1000} s`));
+      }, RESPONSE_TIMEOUT_MS);
       // An abandoned request runs on, so that its connection can be reused.
-      abandoned?.addEventListener("abort", () => timer.unref());
-      call.on("socket", (socket) => {
+      abortSignal?.addEventListener("abort", () => timer.unref());
+      clientRequest.on("socket", (socket) => {
         sent = true;
         socket.unref();
       });
-      call.on("error", fail);
-      call.end(body ?? undefined);
+      clientRequest.on("error", fail);
+      clientRequest.end(body ?? undefined);
     }).finally(() => clearTimeout(timer));
   };
 }
 
 /** Decrypts an Ethereum version 3 keystore, trying each Unicode normalization of the password. */
-function secretOf({ crypto: sealed }, password) {
-  const cipher = Buffer.from(sealed.ciphertext, "hex");
-  for (const word of new Set([password, ...["NFC", "NFD", "NFKC", "NFKD"].map((form) => password.normalize(form))])) {
-    const key = derived(sealed, Buffer.from(word, "utf8"));
-    if (toHex(keccak_256(Buffer.concat([key.subarray(16, 32), cipher]))) !== sealed.mac) continue;
-    const decipher = createDecipheriv("aes-128-ctr", key.subarray(0, 16), Buffer.from(sealed.cipherparams.iv, "hex"));
-    return new Uint8Array(Buffer.concat([decipher.update(cipher), decipher.final()]));
+function decryptKeystore({ crypto: encrypted }, password) {
+  const ciphertext = Buffer.from(encrypted.ciphertext, "hex");
+  for (const candidate of new Set([password, ...["NFC", "NFD", "NFKC", "NFKD"].map((form) => password.normalize(form))])) {
+    const key = deriveKey(encrypted, Buffer.from(candidate, "utf8"));
+    if (toHex(keccak_256(Buffer.concat([key.subarray(16, 32), ciphertext]))) !== encrypted.mac) continue;
+    const decipher = createDecipheriv("aes-128-ctr", key.subarray(0, 16), Buffer.from(encrypted.cipherparams.iv, "hex"));
+    return new Uint8Array(Buffer.concat([decipher.update(ciphertext), decipher.final()]));
   }
   throw new Refused("BAD_KEYSTORE", "wrong password for this keystore");
 }
 
-function derived({ kdf, kdfparams: how }, word) {
-  const salt = Buffer.from(how.salt, "hex");
-  if (kdf !== "scrypt") return pbkdf2Sync(word, salt, how.c, how.dklen, "sha256");
-  if (128 * how.n * how.r > SCRYPT_BYTES_MAX) throw new Refused("BAD_KEYSTORE", "the keystore's scrypt parameters require too much memory");
-  return scryptSync(word, salt, how.dklen, { N: how.n, r: how.r, p: how.p, maxmem: 2 * SCRYPT_BYTES_MAX });
+function deriveKey({ kdf, kdfparams: params }, password) {
+  const salt = Buffer.from(params.salt, "hex");
+  if (kdf !== "scrypt") return pbkdf2Sync(password, salt, params.c, params.dklen, "sha256");
+  if (128 * params.n * params.r > SCRYPT_BYTES_MAX) throw new Refused("BAD_KEYSTORE", "the keystore's scrypt parameters require too much memory");
+  return scryptSync(password, salt, params.dklen, { N: params.n, r: params.r, p: params.p, maxmem: 2 * SCRYPT_BYTES_MAX });
 }

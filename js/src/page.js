@@ -2,14 +2,14 @@
 // contents are always rendered as text, never as HTML.
 
 import { toHex } from "./bytes.js";
-import { genesisFromBytes, kindOf, proofFromBytes, recordFromBytes, spreadOut } from "./document.js";
-import { instant, transactionFacts } from "./facts.js";
-import { heldIn, nameOf } from "./values.js";
-import { verdictOf } from "./verdict.js";
-import { EXIT_INTERIM, networkOf } from "./verify.js";
+import { detectProofKind, expandSingleLineReceipt, parseGenesis, parseProof, parseRecord } from "./document.js";
+import { buildTransactionRows, formatTimestamp } from "./facts.js";
+import { buildRecordRows, formatRecordKey } from "./values.js";
+import { verifyProofFile } from "./verdict.js";
+import { EXIT_INTERIM, deriveNetwork } from "./verify.js";
 
 /** A plain-language explanation of each check, for readers who do not know the format. */
-const WHY = {
+const EXPLANATIONS = {
   form: "Every field is present, has a valid size and is in canonical form.",
   members: "The genesis file lists the first validators, and each later validator set is certified by the previous one.",
   header: "The block belongs to the network of this genesis file.",
@@ -27,19 +27,19 @@ const WHY = {
   state: "The validators certified the whole state, in which this record has exactly one possible position.",
 };
 /** Explanations that differ for a non-inclusion proof. */
-const WHY_ABSENT = {
+const ABSENCE_EXPLANATIONS = {
   transaction: "The payment is for this network. The proof says nothing about other networks.",
   identity: "The signed payment includes its deadline, so it could appear in only one expiry window.",
 };
-const ASSURANCE = {
+const ASSURANCE_LABELS = {
   BFT: "BFT: reliable unless at least a third of the validators signed something false",
   CFT: "CFT: a majority signed; validators are assumed to be honest, although they may crash",
 };
 
 const files = { genesis: null, receipt: null };
-const element = (id) => document.getElementById(id);
+const getElement = (id) => document.getElementById(id);
 
-function add(parent, tag, text, className = "") {
+function appendElement(parent, tag, text, className = "") {
   const child = document.createElement(tag);
   child.textContent = text;
   child.className = className;
@@ -47,98 +47,98 @@ function add(parent, tag, text, className = "") {
   return child;
 }
 
-async function take(which, file) {
-  const drop = element(`drop-${which}`);
-  drop.querySelector(".name").textContent = file.name;
-  drop.classList.add("full");
+async function loadFile(fileRole, file) {
+  const dropZone = getElement(`drop-${fileRole}`);
+  dropZone.querySelector(".name").textContent = file.name;
+  dropZone.classList.add("full");
   const content = await file.arrayBuffer();
-  files[which] = new Uint8Array(content);
-  show();
+  files[fileRole] = new Uint8Array(content);
+  renderResult();
 }
 
-function show() {
-  for (const id of ["facts", "checks"]) element(id).replaceChildren();
+function renderResult() {
+  for (const id of ["facts", "checks"]) getElement(id).replaceChildren();
   if (files.genesis === null || files.receipt === null) return;
-  const kind = kindOf(files.receipt);
-  const file = kind === "receipt" ? spreadOut(files.receipt) : files.receipt;
-  const verdict = verdictOf(file, files.genesis);
-  const reasons = kind === "absence" ? { ...WHY, ...WHY_ABSENT } : WHY;
+  const kind = detectProofKind(files.receipt);
+  const file = kind === "receipt" ? expandSingleLineReceipt(files.receipt) : files.receipt;
+  const verdict = verifyProofFile(file, files.genesis);
+  const explanations = kind === "absence" ? { ...EXPLANATIONS, ...ABSENCE_EXPLANATIONS } : EXPLANATIONS;
   if (verdict.refused !== undefined) {
-    const { file: which, code, detail } = verdict.refused;
-    say("bad", `NOT VERIFIED: the ${which} file cannot be read (${code}: ${detail})`);
+    const { file: fileRole, code, detail } = verdict.refused;
+    showVerdict("bad", `NOT VERIFIED: the ${fileRole} file cannot be read (${code}: ${detail})`);
     return;
   }
-  for (const { name, ok, sentence } of verdict.checks) {
-    const item = add(element("checks"), "li", "", ok ? "" : "failed");
-    add(item, "span", ok ? "ok" : "FAIL", "mark");
-    add(item, "span", name);
-    const why = add(item, "span", sentence, "sentence");
-    if (Object.hasOwn(reasons, name)) add(why, "small", reasons[name]);
+  for (const { name, ok, sentence: message } of verdict.checks) {
+    const item = appendElement(getElement("checks"), "li", "", ok ? "" : "failed");
+    appendElement(item, "span", ok ? "ok" : "FAIL", "mark");
+    appendElement(item, "span", name);
+    const messageElement = appendElement(item, "span", message, "sentence");
+    if (Object.hasOwn(explanations, name)) appendElement(messageElement, "small", explanations[name]);
   }
   if (!verdict.ok) {
-    say("bad", `NOT VERIFIED: this ${kind} proves nothing.`);
+    showVerdict("bad", `NOT VERIFIED: this ${kind} proves nothing.`);
     return;
   }
-  const said = `assurance ${verdict.assurance}: ${SAID[kind](verdict)}`;
+  const summary = `assurance ${verdict.assurance}: ${SUMMARY_FORMATTERS[kind](verdict)}`;
   if (verdict.exit_code === EXIT_INTERIM) {
-    say("interim", `VERIFIED AS OF HEIGHT ${verdict.height} ONLY, ${said}. This outcome is not final`);
+    showVerdict("interim", `VERIFIED AS OF HEIGHT ${verdict.height} ONLY, ${summary}. This outcome is not final`);
   } else {
-    say("good", `VERIFIED, ${said}`);
+    showVerdict("good", `VERIFIED, ${summary}`);
   }
-  facts(verdict, kind, file);
+  renderFacts(verdict, kind, file);
 }
 
 /** The one-line summary of a verified file of each kind. */
-const SAID = {
+const SUMMARY_FORMATTERS = {
   receipt: ({ status, reason }) => status.toLowerCase() + (reason === null ? "" : ` (${reason})`),
   absence: () => "never ordered, and never can be",
   record: ({ height }) => `the state after height ${height}`,
 };
 
-function say(manner, sentence) {
-  const verdict = element("verdict");
-  verdict.textContent = sentence;
-  verdict.className = manner;
+function showVerdict(className, message) {
+  const banner = getElement("verdict");
+  banner.textContent = message;
+  banner.className = className;
 }
 
-function facts(verdict, kind, file) {
-  const network = networkOf(genesisFromBytes(files.genesis));
+function renderFacts(verdict, kind, file) {
+  const network = deriveNetwork(parseGenesis(files.genesis));
   const rows = [
-    ...(kind === "record" ? [] : transactionFacts(proofFromBytes(file, kind), network.genesis)),
+    ...(kind === "record" ? [] : buildTransactionRows(parseProof(file, kind), network.genesis)),
     ["genesis hash", toHex(network.hash)],
     ["height", String(verdict.height)],
-    ["block time", instant(verdict.time_ms)],
-    ["assurance", ASSURANCE[verdict.assurance]],
+    ["block time", formatTimestamp(verdict.time_ms)],
+    ["assurance", ASSURANCE_LABELS[verdict.assurance]],
   ];
   if (verdict.consumed === false) rows.push(["about", "these bytes only: the payer's own payment may still settle"]);
   if (kind === "record") {
-    const { key, value } = recordFromBytes(file);
-    rows.push(["record", nameOf(key)], ...(value === null ? [["held", "there was no such record"]] : heldIn(key, value)));
+    const { key, value } = parseRecord(file);
+    rows.push(["record", formatRecordKey(key)], ...(value === null ? [["held", "there was no such record"]] : buildRecordRows(key, value)));
   }
   for (const [name, value] of rows) {
-    add(element("facts"), "dt", name);
-    add(element("facts"), "dd", value);
+    appendElement(getElement("facts"), "dt", name);
+    appendElement(getElement("facts"), "dd", value);
   }
 }
 
-for (const which of ["genesis", "receipt"]) {
-  const drop = element(`drop-${which}`);
-  element(`file-${which}`).addEventListener("change", ({ target }) => {
-    if (target.files.length > 0) take(which, target.files[0]);
+for (const fileRole of ["genesis", "receipt"]) {
+  const dropZone = getElement(`drop-${fileRole}`);
+  getElement(`file-${fileRole}`).addEventListener("change", ({ target }) => {
+    if (target.files.length > 0) loadFile(fileRole, target.files[0]);
     target.value = ""; // the same file may be chosen again after it was changed
   });
-  drop.addEventListener("dragover", (event) => {
+  dropZone.addEventListener("dragover", (event) => {
     event.preventDefault();
-    drop.classList.add("over");
+    dropZone.classList.add("over");
   });
-  drop.addEventListener("dragleave", () => drop.classList.remove("over"));
-  drop.addEventListener("drop", (event) => {
+  dropZone.addEventListener("dragleave", () => dropZone.classList.remove("over"));
+  dropZone.addEventListener("drop", (event) => {
     event.preventDefault();
-    drop.classList.remove("over");
-    if (event.dataTransfer.files.length > 0) take(which, event.dataTransfer.files[0]);
+    dropZone.classList.remove("over");
+    if (event.dataTransfer.files.length > 0) loadFile(fileRole, event.dataTransfer.files[0]);
   });
 }
 for (const name of ["dragover", "drop"]) window.addEventListener(name, (event) => event.preventDefault());
 
 // Exposed for scripts that drive the page. It takes the files' contents directly.
-window.verdictOf = verdictOf;
+window.verdictOf = verifyProofFile;

@@ -1,7 +1,7 @@
 // The reason codes. Each row has the signed number, the code, whether it can appear in a receipt,
 // and the message. A test compares every row with `network/wire/reason_codes.py`.
 
-const TABLE = [
+const REASON_ROWS = [
   [1n, "MALFORMED", false, "The data cannot be decoded in a format that this release supports."],
   [2n, "OVERSIZED", false, "The message exceeds its size limit."],
   [3n, "NON_CANONICAL", false, "The data is not in canonical encoding."],
@@ -123,18 +123,18 @@ const TABLE = [
 ];
 
 /** Files write the reasons from this number on as numbers, so that earlier releases can read them. */
-export const FIRST_BY_NUMBER = 200n;
+export const FIRST_NUMERIC_REASON = 200n;
 
 /** The reasons, by code. */
 export const REASONS = new Map(
-  TABLE.map(([number, code, onLedger, sentence]) => [code, { number, code, onLedger, sentence }]),
+  REASON_ROWS.map(([number, code, onLedger, sentence]) => [code, { number, code, onLedger, sentence }]),
 );
 
 /** Returns an outcome's reason from its code or number, or null if it has none. */
-export const reasonOf = (said) => {
-  if (typeof said !== "bigint") return REASONS.get(said) ?? null;
-  const known = Array.from(REASONS.values()).find(({ number }) => number === said);
-  if (known !== undefined) return known;
+export const lookUpReason = (codeOrNumber) => {
+  if (typeof codeOrNumber !== "bigint") return REASONS.get(codeOrNumber) ?? null;
+  const reason = Array.from(REASONS.values()).find(({ number }) => number === codeOrNumber);
+  if (reason !== undefined) return reason;
   const sentence = "This release does not know the reason; a newer one says it in words.";
-  return { number: said, code: `REASON_${said}`, onLedger: true, sentence };
+  return { number: codeOrNumber, code: `REASON_${codeOrNumber}`, onLedger: true, sentence };
 };

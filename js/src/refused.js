@@ -9,9 +9,9 @@ export class Refused extends Error {
   }
 }
 
-export const malformed = (detail) => new Refused("MALFORMED", detail);
+export const malformedError = (detail) => new Refused("MALFORMED", detail);
 
 /** Throws `Refused(BAD_PROOF)` with the given message unless `condition` is true. */
-export function expect(condition, sentence) {
-  if (!condition) throw new Refused("BAD_PROOF", sentence);
+export function assertProof(condition, message) {
+  if (!condition) throw new Refused("BAD_PROOF", message);
 }

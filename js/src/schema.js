@@ -7,118 +7,118 @@
 // The types that occur in transactions also have unpack(value), which validates decoded msgpack.
 // Non-canonical values in a receipt are detected afterwards, by comparing its text.
 
-import { concat, fromHex, toHex, utf8 } from "./bytes.js";
-import { absent, arrayHead, binary, integer, text as packedText, truth } from "./msgpack.js";
-import { malformed } from "./refused.js";
+import { concatBytes, encodeUtf8, fromHex, toHex } from "./bytes.js";
+import { NIL, packArrayHeader, packBinary, packBoolean, packInteger, packString } from "./msgpack.js";
+import { malformedError } from "./refused.js";
 
-const PAIRS = /^[ \t\n\v\f\r]*(?:[0-9a-fA-F]{2}[ \t\n\v\f\r]*)*$/;
-const LOWER_PAIRS = /^(?:[0-9a-f]{2})*$/;
+const HEX_PATTERN = /^[ \t\n\v\f\r]*(?:[0-9a-fA-F]{2}[ \t\n\v\f\r]*)*$/;
+const LOWERCASE_HEX_PATTERN = /^(?:[0-9a-f]{2})*$/;
 
 export const U16 = int(0n, 2n ** 16n - 1n);
 export const U32 = int(0n, 2n ** 32n - 1n);
 export const U63 = int(0n, 2n ** 63n - 1n);
 
-export function int(low, high) {
-  const within = (value, where) => {
-    if (typeof value !== "bigint" || value < low || value > high) throw malformed(`${where}: expected an integer within the allowed range`);
+export function int(min, max) {
+  const checkRange = (value, fieldPath) => {
+    if (typeof value !== "bigint" || value < min || value > max) throw malformedError(`${fieldPath}: expected an integer within the allowed range`);
     return value;
   };
-  return { read: (json, readable, where) => within(json, where), write: (value) => value, encode: integer, within, unpack: within };
+  return { read: (json, readable, fieldPath) => checkRange(json, fieldPath), write: (value) => value, encode: packInteger, within: checkRange, unpack: checkRange };
 }
 
 /**
  * An amount in minor units. Receipts use a decimal string, so that parsers that use doubles cannot
  * round it; genesis files use a number.
  */
-export function minor(low, high) {
-  const plain = int(low, high);
-  const read = (json, readable, where) => {
-    if (readable) return plain.within(json, where);
-    if (typeof json !== "string" || !/^[0-9]{1,19}$/.test(json)) throw malformed(`${where}: expected a decimal string`);
-    return plain.within(BigInt(json), where);
+export function minorUnits(min, max) {
+  const integerType = int(min, max);
+  const read = (json, readable, fieldPath) => {
+    if (readable) return integerType.within(json, fieldPath);
+    if (typeof json !== "string" || !/^[0-9]{1,19}$/.test(json)) throw malformedError(`${fieldPath}: expected a decimal string`);
+    return integerType.within(BigInt(json), fieldPath);
   };
-  return { read, write: (value, readable) => (readable ? value : value.toString()), encode: integer, unpack: plain.unpack };
+  return { read, write: (value, readable) => (readable ? value : value.toString()), encode: packInteger, unpack: integerType.unpack };
 }
 
-export function bytes(low, high = low) {
-  const read = (json, readable, where) => {
-    if (typeof json !== "string" || !(readable ? LOWER_PAIRS : PAIRS).test(json)) throw malformed(`${where}: expected a hex string`);
+export function bytes(min, max = min) {
+  const read = (json, readable, fieldPath) => {
+    if (typeof json !== "string" || !(readable ? LOWERCASE_HEX_PATTERN : HEX_PATTERN).test(json)) throw malformedError(`${fieldPath}: expected a hex string`);
     const value = fromHex(json.replace(/[ \t\n\v\f\r]/g, ""));
-    if (value.length < low || value.length > high) throw malformed(`${where}: wrong length`);
+    if (value.length < min || value.length > max) throw malformedError(`${fieldPath}: wrong length`);
     return value;
   };
   const unpack = (value) => read(value instanceof Uint8Array ? toHex(value) : null, true);
-  return { read, write: toHex, encode: binary, unpack };
+  return { read, write: toHex, encode: packBinary, unpack };
 }
 
-/** A string of `low` to `high` code points that matches `pattern`. */
-export function text(low, high, pattern = /^/) {
-  const read = (json, readable, where) => {
+/** A string of `min` to `max` code points that matches `pattern`. */
+export function text(min, max, pattern = /^/) {
+  const read = (json, readable, fieldPath) => {
     const length = typeof json === "string" ? Array.from(json).length : -1;
-    if (length < low || length > high || !pattern.test(json)) throw malformed(`${where}: expected a string of the allowed length and format`);
+    if (length < min || length > max || !pattern.test(json)) throw malformedError(`${fieldPath}: expected a string of the allowed length and format`);
     return json;
   };
-  return { read, write: (value) => value, encode: (value) => packedText(utf8(value)), unpack: read };
+  return { read, write: (value) => value, encode: (value) => packString(encodeUtf8(value)), unpack: read };
 }
 
 /** A number or string that must be one of `values`. */
 export function literal(type, ...values) {
-  const read = (json, readable, where) => {
-    if (!values.includes(json)) throw malformed(`${where}: unknown value`);
+  const read = (json, readable, fieldPath) => {
+    if (!values.includes(json)) throw malformedError(`${fieldPath}: unknown value`);
     return json;
   };
   return { ...type, read };
 }
 
 export const bool = {
-  read: (json, readable, where) => {
-    if (typeof json !== "boolean") throw malformed(`${where}: expected true or false`);
+  read: (json, readable, fieldPath) => {
+    if (typeof json !== "boolean") throw malformedError(`${fieldPath}: expected true or false`);
     return json;
   },
   write: (value) => value,
-  encode: truth,
+  encode: packBoolean,
   unpack: (value) => bool.read(value),
 };
 
 /**
  * An enum that receipts write by name. The value is the name or null, and `numbers` maps it to its
- * number. Numbers of the type `later` are kept as numbers, so that this release can read receipts
+ * number. Numbers in `reservedRange` are kept as numbers, so that this release can read receipts
  * from later ones.
  */
-export function named(numbers, later = null) {
+export function enumeration(numbers, reservedRange = null) {
   const names = new Map(Array.from(numbers, ([name, number]) => [number, name]));
-  const read = (json, readable, where) => {
-    if (!readable && later !== null && typeof json === "bigint") return later.read(json, readable, where);
-    if (!(readable ? names : numbers).has(json)) throw malformed(`${where}: unknown name`);
+  const read = (json, readable, fieldPath) => {
+    if (!readable && reservedRange !== null && typeof json === "bigint") return reservedRange.read(json, readable, fieldPath);
+    if (!(readable ? names : numbers).has(json)) throw malformedError(`${fieldPath}: unknown name`);
     return readable ? names.get(json) : json;
   };
   const write = (name, readable) => (readable ? numbers.get(name) : name);
-  return { read, write, encode: (name) => integer(typeof name === "bigint" ? name : numbers.get(name)) };
+  return { read, write, encode: (name) => packInteger(typeof name === "bigint" ? name : numbers.get(name)) };
 }
 
-export function list(item, low, high) {
-  const read = (json, readable, where) => {
-    if (!Array.isArray(json)) throw malformed(`${where}: expected an array`);
-    const values = json.map((each) => item.read(each, readable, where));
-    if (values.length < low || values.length > high) throw malformed(`${where}: too few or too many items`);
+export function list(itemType, min, max) {
+  const read = (json, readable, fieldPath) => {
+    if (!Array.isArray(json)) throw malformedError(`${fieldPath}: expected an array`);
+    const values = json.map((element) => itemType.read(element, readable, fieldPath));
+    if (values.length < min || values.length > max) throw malformedError(`${fieldPath}: too few or too many items`);
     return values;
   };
   return {
     read,
-    write: (values, readable) => values.map((each) => item.write(each, readable)),
-    encode: (values) => concat(arrayHead(values.length), ...values.map(item.encode)),
+    write: (values, readable) => values.map((element) => itemType.write(element, readable)),
+    encode: (values) => concatBytes(packArrayHeader(values.length), ...values.map(itemType.encode)),
     unpack(values) {
-      if (!Array.isArray(values) || values.length < low || values.length > high) throw malformed("expected an array of the allowed length");
-      return values.map((each) => item.unpack(each));
+      if (!Array.isArray(values) || values.length < min || values.length > max) throw malformedError("expected an array of the allowed length");
+      return values.map((element) => itemType.unpack(element));
     },
   };
 }
 
 export function optional(type) {
   return {
-    read: (json, readable, where) => (json === null ? null : type.read(json, readable, where)),
+    read: (json, readable, fieldPath) => (json === null ? null : type.read(json, readable, fieldPath)),
     write: (value, readable) => (value === null ? null : type.write(value, readable)),
-    encode: (value) => (value === null ? absent : type.encode(value)),
+    encode: (value) => (value === null ? NIL : type.encode(value)),
   };
 }
 
@@ -128,25 +128,25 @@ export function optional(type) {
  */
 export function struct(name, fields, tag = null) {
   const entries = Object.entries(fields);
-  const head = concat(arrayHead(entries.length + (tag === null ? 0 : 1)), ...(tag === null ? [] : [integer(tag)]));
+  const header = concatBytes(packArrayHeader(entries.length + (tag === null ? 0 : 1)), ...(tag === null ? [] : [packInteger(tag)]));
   return {
     fields,
     tag,
     unpack(values) {
-      const first = tag === null ? 0 : 1;
-      if (!Array.isArray(values) || values.length !== first + entries.length) throw malformed(`${name}: a field is missing or unknown`);
-      return Object.fromEntries(entries.map(([field, type], at) => [field, type.unpack(values[first + at])]));
+      const offset = tag === null ? 0 : 1;
+      if (!Array.isArray(values) || values.length !== offset + entries.length) throw malformedError(`${name}: a field is missing or unknown`);
+      return Object.fromEntries(entries.map(([field, type], index) => [field, type.unpack(values[offset + index])]));
     },
     read(json, readable) {
-      if (!(json instanceof Map)) throw malformed(`${name}: expected an object`);
+      if (!(json instanceof Map)) throw malformedError(`${name}: expected an object`);
       if (json.size !== entries.length || !entries.every(([field]) => json.has(field))) {
-        throw malformed(`${name}: a field is missing or unknown`);
+        throw malformedError(`${name}: a field is missing or unknown`);
       }
       return Object.fromEntries(
         entries.map(([field, type]) => [field, type.read(json.get(field), readable, `${name}.${field}`)]),
       );
     },
     write: (value, readable) => new Map(entries.map(([field, type]) => [field, type.write(value[field], readable)])),
-    encode: (value) => concat(head, ...entries.map(([field, type]) => type.encode(value[field]))),
+    encode: (value) => concatBytes(header, ...entries.map(([field, type]) => type.encode(value[field]))),
   };
 }

@@ -1,8 +1,8 @@
 // The schemas of genesis files, receipts, non-inclusion proofs and state records (docs/reference/wire-formats.md,
 // sections 2, 5, 6, 8 and 9). Transactions are in `kinds.js`.
 
-import { FIRST_BY_NUMBER, REASONS } from "./reasons.js";
-import { U16, U32, U63, bool, bytes, int, list, literal, minor, named, optional, struct, text } from "./schema.js";
+import { FIRST_NUMERIC_REASON, REASONS } from "./reasons.js";
+import { U16, U32, U63, bool, bytes, enumeration, int, list, literal, minorUnits, optional, struct, text } from "./schema.js";
 
 export const HASH = bytes(32);
 export const KEY = bytes(33);
@@ -12,18 +12,18 @@ export const TIME = int(0n, 2n ** 53n - 1n);
 const VERSION = int(1n, 2n ** 16n - 1n);
 const NAME = text(1, 64);
 export const ASSET = text(3, 12, /^[A-Z][A-Z0-9]+$/);
-export const AMOUNT = minor(1n, 2n ** 63n - 1n);
-export const SUM = minor(0n, 2n ** 63n - 1n);
+export const AMOUNT = minorUnits(1n, 2n ** 63n - 1n);
+export const SUM = minorUnits(0n, 2n ** 63n - 1n);
 export const MEMBER_ID = int(0n, 999n);
-const MINUTE = int(10n, 60_000n);
+const UP_TO_A_MINUTE_MS = int(10n, 60_000n);
 
-const numbered = (first, all) => new Map(all.map((name, at) => [name, BigInt(first + at)]));
+const numberNames = (first, labels) => new Map(labels.map((name, index) => [name, BigInt(first + index)]));
 /** An enum whose names are numbered consecutively from `first`. */
-const names = (first, ...all) => named(numbered(first, all));
+const closedEnum = (first, ...labels) => enumeration(numberNames(first, labels));
 /**
- * Like `names`, but also accepts higher numbers below `end`, which are reserved for later releases.
+ * Like `closedEnum`, but also accepts higher numbers below `end`, which are reserved for later releases.
  */
-const open = (first, end, ...all) => named(numbered(first, all), int(BigInt(first + all.length), end - 1n));
+const openEnum = (first, end, ...labels) => enumeration(numberNames(first, labels), int(BigInt(first + labels.length), end - 1n));
 
 const KINDS = [
   "OPEN_ACCOUNT",
@@ -40,10 +40,10 @@ const KINDS = [
   "APPOINT",
 ];
 /** The number of kinds that files write by name. Higher kinds appear as a number and bytes. */
-export const KINDS_NAMED = BigInt(KINDS.length);
-const rules = (last) => names(1, ...Array.from({ length: last }, (_, at) => `R${String(at + 1).padStart(2, "0")}`));
-const NAMED_REASONS = Array.from(REASONS.values()).filter(({ number }) => number < FIRST_BY_NUMBER);
-const REASON_NUMBERS = new Map([[null, 0n], ...NAMED_REASONS.map((each) => [each.code, each.number])]);
+export const NAMED_KIND_COUNT = BigInt(KINDS.length);
+const ruleEnum = (last) => closedEnum(1, ...Array.from({ length: last }, (_, index) => `R${String(index + 1).padStart(2, "0")}`));
+const NAMED_REASONS = Array.from(REASONS.values()).filter(({ number }) => number < FIRST_NUMERIC_REASON);
+const REASON_NUMBERS = new Map([[null, 0n], ...NAMED_REASONS.map((reason) => [reason.code, reason.number])]);
 
 export const MEMBER = struct("Member", { id: U16, name: NAME, participant: U32, vote_key: HASH, tls_key_hash: HASH });
 export const SPARE = struct("Spare", { id: U16, participant: U32 });
@@ -56,8 +56,8 @@ const PARAMETERS = struct("Parameters", {
   window_ms: int(1_000n, 3_600_000n),
   precision_ms: int(1n, 60_000n),
   late_ms: int(100n, 600_000n),
-  idle_block_ms: MINUTE,
-  view_timeout_ms: MINUTE,
+  idle_block_ms: UP_TO_A_MINUTE_MS,
+  view_timeout_ms: UP_TO_A_MINUTE_MS,
   view_timeout_ms_max: int(10n, 8_000n),
   pipeline: int(1n, 8n),
   block_transactions_max: int(1n, 4_096n),
@@ -125,7 +125,7 @@ export const EPOCH_MEMBERS = struct("EpochMembers", {
 
 const VOTE = struct("CertVote", { signer: U16, signature: SIGNATURE });
 const CERTIFICATE = struct("Certificate", {
-  phase: names(1, "PREPARE", "COMMIT"),
+  phase: closedEnum(1, "PREPARE", "COMMIT"),
   epoch: U63,
   view: U63,
   height: U63,
@@ -148,10 +148,10 @@ const BLOCK_PROOF = struct("BlockProof", {
   anchor: optional(ANCHOR),
   epochs: list(EPOCH_STEP, 0, 64),
 });
-const DECISION = names(0, "ALLOW", "REPORT", "HOLD", "REJECT");
-const STATUS = names(1, "SETTLED", "REJECTED", "EXPIRED", "QUEUED", "HELD");
+const DECISION = closedEnum(0, "ALLOW", "REPORT", "HOLD", "REJECT");
+const STATUS = closedEnum(1, "SETTLED", "REJECTED", "EXPIRED", "QUEUED", "HELD");
 const FINDING = struct("Finding", {
-  rule: rules(30),
+  rule: ruleEnum(30),
   version: U63,
   outcome: DECISION,
   observed_minor: SUM,
@@ -163,15 +163,15 @@ export const OUTCOME = struct("Outcome", {
   lane: U16,
   height: U63,
   index: U63,
-  cause: names(0, "TRANSACTION"),
+  cause: closedEnum(0, "TRANSACTION"),
   body_id: HASH,
   digest: HASH,
-  kind: names(1, ...KINDS),
+  kind: closedEnum(1, ...KINDS),
   account: bytes(20),
   id: HASH,
   status: STATUS,
   final: bool,
-  reason: named(REASON_NUMBERS),
+  reason: enumeration(REASON_NUMBERS),
   findings: list(FINDING, 0, 64),
   opened: bytes(0, 20),
 });
@@ -179,10 +179,10 @@ export const OUTCOME = struct("Outcome", {
 // Version 2 of outcomes and receipts.
 
 const FINDING_2 = struct("Finding2", {
-  rule: rules(999),
+  rule: ruleEnum(999),
   version: U63,
   outcome: DECISION,
-  unit: open(0, 256n, "MINOR", "COUNT", "BASIS_POINTS", "SECONDS"),
+  unit: openEnum(0, 256n, "MINOR", "COUNT", "BASIS_POINTS", "SECONDS"),
   window_s: U32,
   observed: SUM,
   threshold: SUM,
@@ -198,15 +198,15 @@ export const OUTCOME_2 = struct("Outcome2", {
   lane: U16,
   height: U63,
   index: U63,
-  cause: open(0, 256n, "TRANSACTION", "RELEASED", "DENIED", "LAPSED", "FUNDED", "POSTED", "CANCELLED", "DAY_CLOSED"),
+  cause: openEnum(0, 256n, "TRANSACTION", "RELEASED", "DENIED", "LAPSED", "FUNDED", "POSTED", "CANCELLED", "DAY_CLOSED"),
   body_id: HASH,
   digest: HASH,
-  kind: open(1, 128n, ...KINDS),
+  kind: openEnum(1, 128n, ...KINDS),
   account: bytes(20),
   id: HASH,
   status: STATUS,
   final: bool,
-  reason: named(REASON_NUMBERS, int(FIRST_BY_NUMBER, 2n ** 16n - 1n)),
+  reason: enumeration(REASON_NUMBERS, int(FIRST_NUMERIC_REASON, 2n ** 16n - 1n)),
   findings: list(FINDING, 0, 0),
   opened: bytes(0, 20),
   moved_minor: list(SUM, 0, 16),
@@ -248,7 +248,7 @@ export const RECORD = struct("ProvenRecord", {
 });
 
 /** The schema of a non-inclusion proof. `document.js` supplies the transaction's schema. */
-export const absenceOf = (transaction) =>
+export const buildAbsenceSchema = (transaction) =>
   struct("Absence", {
     version: VERSION,
     transaction,
@@ -256,7 +256,7 @@ export const absenceOf = (transaction) =>
     proof: ABSENCE_PROOF,
   });
 
-export const receiptOf = (transaction) =>
+export const buildReceiptSchema = (transaction) =>
   struct("Receipt", {
     version: VERSION,
     transaction,
@@ -266,7 +266,7 @@ export const receiptOf = (transaction) =>
     block: BLOCK_PROOF,
   });
 
-export const receipt2Of = (transaction) =>
+export const buildReceipt2Schema = (transaction) =>
   struct("Receipt2", {
     version: VERSION,
     transaction,

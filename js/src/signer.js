@@ -3,50 +3,50 @@
 
 import { secp256k1 } from "@noble/curves/secp256k1.js";
 
-import { equal, fromHex } from "./bytes.js";
-import { verifySpend } from "./keys.js";
+import { bytesEqual, fromHex } from "./bytes.js";
+import { verifySpendSignature } from "./keys.js";
 import { Refused } from "./refused.js";
 
 const { Point, Signature } = secp256k1;
 const SUITE_SECP256K1_EIP712 = 0n;
 
 /** Returns the signer hook for a secret key. */
-export const localSigner = (secret) => ({
+export const createLocalSigner = (secret) => ({
   publicKey: secp256k1.getPublicKey(secret, true),
   sign: ({ digest }) => secp256k1.sign(digest, secret, { prehash: false, format: "compact" }),
 });
 
 /** Returns the hook's compressed public key, or null if it names none. */
-export function publicKeyOf(signer) {
+export function getSignerPublicKey(signer) {
   if (typeof signer?.sign !== "function") {
     throw new Refused("BAD_FIELD", "pass `secret`, or a `signer` that has a `sign` function");
   }
   if ((signer.publicKey ?? null) === null) return null;
   try {
-    return Point.fromBytes(bytesOf(signer.publicKey)).toBytes(true);
+    return Point.fromBytes(toBytes(signer.publicKey)).toBytes(true);
   } catch {
     throw new Refused("BAD_FIELD", "signer.publicKey must be a secp256k1 key of 33 or 65 bytes");
   }
 }
 
 /** Asks the hook to sign, and returns the verified signature as a transaction's witness. */
-export async function witnessOf(signer, digest, typedData) {
-  const returned = await signer.sign({ digest: digest.slice(), typedData });
-  const { signature, recovered } = decoded(returned, digest);
-  const key = publicKeyOf(signer) ?? recovered;
+export async function createWitness(signer, digest, typedData) {
+  const rawSignature = await signer.sign({ digest: digest.slice(), typedData });
+  const { signature, recovered: recoveredKey } = decodeSignature(rawSignature, digest);
+  const key = getSignerPublicKey(signer) ?? recoveredKey;
   if (key === null) {
-    throw badSignature("the signer must have a `publicKey`, or return 65 bytes (r, s, v)");
+    throw badSignatureError("the signer must have a `publicKey`, or return 65 bytes (r, s, v)");
   }
-  if (!verifySpend(key, digest, signature) || !equal(key, recovered ?? key)) {
-    throw badSignature("the signature does not match signer.publicKey and this transaction");
+  if (!verifySpendSignature(key, digest, signature) || !bytesEqual(key, recoveredKey ?? key)) {
+    throw badSignatureError("the signature does not match signer.publicKey and this transaction");
   }
   return { suite: SUITE_SECP256K1_EIP712, key, signature };
 }
 
 /** Returns r‖s with low s, and the public key if the signature has a recovery id. */
-function decoded(returned, digest) {
+function decodeSignature(rawSignature, digest) {
   try {
-    const bytes = bytesOf(returned);
+    const bytes = toBytes(rawSignature);
     const parsed = [64, 65].includes(bytes.length)
       ? Signature.fromBytes(bytes.subarray(0, 64), "compact")
       : Signature.fromBytes(bytes, "der");
@@ -57,13 +57,13 @@ function decoded(returned, digest) {
       recovered: recoverable?.recoverPublicKey(digest).toBytes(true) ?? null,
     };
   } catch {
-    throw badSignature("the signer must return 64 bytes (r, s), 65 bytes (r, s, v) or DER");
+    throw badSignatureError("the signer must return 64 bytes (r, s), 65 bytes (r, s, v) or DER");
   }
 }
 
-function bytesOf(value) {
+function toBytes(value) {
   if (typeof value !== "string") return new Uint8Array(value);
   return fromHex(/^(?:0x)?((?:[0-9a-f]{2})+)$/i.exec(value)[1]);
 }
 
-const badSignature = (detail) => new Refused("BAD_SIGNATURE", `nothing was sent: ${detail}`);
+const badSignatureError = (detail) => new Refused("BAD_SIGNATURE", `nothing was sent: ${detail}`);

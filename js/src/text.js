@@ -3,15 +3,15 @@
 import { PRINTABLE } from "./printable.js";
 
 /** The alternating start and end (exclusive) of each range of printable characters. */
-const EDGES = PRINTABLE.trim().split(/\s+/).flatMap((stretch) => {
-  const [first, last = first] = stretch.split("-");
+const RANGE_BOUNDARIES = PRINTABLE.trim().split(/\s+/).flatMap((range) => {
+  const [first, last = first] = range.split("-");
   return [parseInt(first, 16), parseInt(last, 16) + 1];
 });
 
 /** Returns whether every character is printable, with no leading or trailing space. */
-export const isName = (text) => [...text].every(shows) && !text.startsWith(" ") && !text.endsWith(" ");
+export const isValidName = (text) => [...text].every(isPrintable) && !text.startsWith(" ") && !text.endsWith(" ");
 
-function shows(letter) {
-  const point = letter.codePointAt(0);
-  return EDGES.filter((edge) => edge <= point).length % 2 === 1;
+function isPrintable(char) {
+  const codePoint = char.codePointAt(0);
+  return RANGE_BOUNDARIES.filter((boundary) => boundary <= codePoint).length % 2 === 1;
 }

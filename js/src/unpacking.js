@@ -1,63 +1,63 @@
 // Decodes the canonical msgpack encoding (docs/reference/wire-formats.md, section 1): integers as BigInt, strings,
 // bytes, booleans and arrays.
 
-import { malformed } from "./refused.js";
+import { malformedError } from "./refused.js";
 
 const DEPTH_MAX = 8;
 
 /** Decodes exactly one value. Throws `Refused(MALFORMED)` if any bytes are left over. */
-export function unpacked(bytes) {
-  const reader = { bytes, at: 0 };
-  const value = next(reader, 0);
-  if (reader.at !== bytes.length) throw malformed("unexpected data after the value");
+export function unpackValue(bytes) {
+  const reader = { bytes, offset: 0 };
+  const value = readValue(reader, 0);
+  if (reader.offset !== bytes.length) throw malformedError("unexpected data after the value");
   return value;
 }
 
-function next(reader, depth) {
-  const head = number(reader, 1);
-  if (depth > DEPTH_MAX) throw malformed("the value is nested too deeply");
-  if (head < 0x80n) return head;
-  if (head >= 0x90n && head < 0xa0n) return list(reader, head & 0xfn, depth);
-  if (head >= 0xa0n && head < 0xc0n) return text(reader, head & 0x1fn);
-  switch (head) {
+function readValue(reader, depth) {
+  const marker = readUint(reader, 1);
+  if (depth > DEPTH_MAX) throw malformedError("the value is nested too deeply");
+  if (marker < 0x80n) return marker;
+  if (marker >= 0x90n && marker < 0xa0n) return readArray(reader, marker & 0xfn, depth);
+  if (marker >= 0xa0n && marker < 0xc0n) return readString(reader, marker & 0x1fn);
+  switch (marker) {
     case 0xc2n:
       return false;
     case 0xc3n:
       return true;
     case 0xc4n:
     case 0xc5n:
-      return taken(reader, number(reader, head === 0xc4n ? 1 : 2));
+      return readBytes(reader, readUint(reader, marker === 0xc4n ? 1 : 2));
     case 0xccn:
     case 0xcdn:
     case 0xcen:
     case 0xcfn:
-      return number(reader, 2 ** Number(head - 0xccn));
+      return readUint(reader, 2 ** Number(marker - 0xccn));
     case 0xd9n:
     case 0xdan:
-      return text(reader, number(reader, head === 0xd9n ? 1 : 2));
+      return readString(reader, readUint(reader, marker === 0xd9n ? 1 : 2));
     case 0xdcn:
-      return list(reader, number(reader, 2), depth);
+      return readArray(reader, readUint(reader, 2), depth);
     default:
-      throw malformed("unsupported msgpack type");
+      throw malformedError("unsupported msgpack type");
   }
 }
 
-function taken(reader, length) {
-  const end = reader.at + Number(length);
-  if (end > reader.bytes.length) throw malformed("unexpected end of data");
-  const bytes = Uint8Array.from(reader.bytes.subarray(reader.at, end));
-  reader.at = end;
+function readBytes(reader, length) {
+  const end = reader.offset + Number(length);
+  if (end > reader.bytes.length) throw malformedError("unexpected end of data");
+  const bytes = Uint8Array.from(reader.bytes.subarray(reader.offset, end));
+  reader.offset = end;
   return bytes;
 }
 
-function text(reader, length) {
-  const bytes = taken(reader, length);
+function readString(reader, length) {
+  const bytes = readBytes(reader, length);
   try {
     return new TextDecoder("utf-8", { fatal: true }).decode(bytes);
   } catch {
-    throw malformed("a string is not UTF-8");
+    throw malformedError("a string is not UTF-8");
   }
 }
 
-const number = (reader, size) => taken(reader, size).reduce((value, byte) => (value << 8n) | BigInt(byte), 0n);
-const list = (reader, length, depth) => Array.from({ length: Number(length) }, () => next(reader, depth + 1));
+const readUint = (reader, size) => readBytes(reader, size).reduce((value, byte) => (value << 8n) | BigInt(byte), 0n);
+const readArray = (reader, length, depth) => Array.from({ length: Number(length) }, () => readValue(reader, depth + 1));

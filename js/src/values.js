@@ -4,12 +4,12 @@
 import { toHex } from "./bytes.js";
 
 /** The window length that means "since the account was opened". */
-const EVER_S = 2n ** 32n - 1n;
+const LIFETIME_WINDOW_S = 2n ** 32n - 1n;
 
 /**
  * The field names that follow the format number (1 or 2) in a record, by the first part of its key.
  */
-const FIELDS = {
+const RECORD_FIELDS = {
   account: ["participant", "serial", "tier", "threshold", "keys", "balances", "sent"],
   asset: ["exponent", "issuer", "supply_cap_minor", "supply_minor"],
   rules: ["limits"],
@@ -19,9 +19,9 @@ const FIELDS = {
   members: ["epoch", "governor", "members", "spares", "retired", "checkpoint_keys"],
 };
 /** Additional fields of an account that has had a held or queued payment. */
-const WAITED = ["began", "ended"];
+const PENDING_FIELDS = ["began", "ended"];
 /** The field names of the entries in list-valued fields. */
-const ENTRIES = {
+const ENTRY_FIELDS = {
   balances: ["asset", "minor"],
   sent: ["asset", "by_hour"],
   limits: ["rule", "version", "from_height", "asset", "tier", "limit_minor", "account", "id"],
@@ -33,54 +33,54 @@ const ENTRIES = {
 /**
  * Returns [name, text] for each field of a record, or a single "held" row if its layout is unknown.
  */
-export function heldIn(key, bytes) {
-  const value = decoded(bytes);
-  const name = nameOf(key).split("/")[0];
-  const waited = name === "account" && value.length === FIELDS.account.length + 1 + WAITED.length;
-  const names = waited ? [...FIELDS.account, ...WAITED] : FIELDS[name];
-  const known = names !== undefined && Array.isArray(value) && "12".includes(value[0]) && value.length === names.length + 1;
-  if (!known) return [["held", textOf(value)]];
-  return names.map((name, at) => [name, fieldText(name, value[at + 1])]);
+export function buildRecordRows(key, bytes) {
+  const value = decodeForDisplay(bytes);
+  const recordType = formatRecordKey(key).split("/")[0];
+  const hasPendingFields = recordType === "account" && value.length === RECORD_FIELDS.account.length + 1 + PENDING_FIELDS.length;
+  const fieldNames = hasPendingFields ? [...RECORD_FIELDS.account, ...PENDING_FIELDS] : RECORD_FIELDS[recordType];
+  const isKnownLayout = fieldNames !== undefined && Array.isArray(value) && "12".includes(value[0]) && value.length === fieldNames.length + 1;
+  if (!isKnownLayout) return [["held", formatValue(value)]];
+  return fieldNames.map((fieldName, index) => [fieldName, formatField(fieldName, value[index + 1])]);
 }
 
-function fieldText(name, field) {
-  if (ENTRIES[name] === undefined) return textOf(field);
+function formatField(name, field) {
+  if (ENTRY_FIELDS[name] === undefined) return formatValue(field);
   if (field.length === 0) return "none";
-  return field.map((entry) => entry.map((part, at) => `${ENTRIES[name][at]} ${textOf(part)}`).join(", ")).join("\n");
+  return field.map((entry) => entry.map((part, index) => `${ENTRY_FIELDS[name][index]} ${formatValue(part)}`).join(", ")).join("\n");
 }
 
-const textOf = (value) => (Array.isArray(value) ? `[${value.map(textOf).join(", ")}]` : value);
+const formatValue = (value) => (Array.isArray(value) ? `[${value.map(formatValue).join(", ")}]` : value);
 
 /**
  * Decodes msgpack into nested arrays of strings. Returns the bytes as hex if they cannot be
  * decoded.
  */
-function decoded(bytes) {
-  let at = 0;
-  function take(size) {
-    if (at + size > bytes.length) throw new RangeError("unexpected end of data");
-    at += size;
-    return bytes.subarray(at - size, at);
+function decodeForDisplay(bytes) {
+  let offset = 0;
+  function readBytes(size) {
+    if (offset + size > bytes.length) throw new RangeError("unexpected end of data");
+    offset += size;
+    return bytes.subarray(offset - size, offset);
   }
-  const number = (size) => BigInt(`0x${toHex(take(size))}`);
-  const text = (size) => new TextDecoder().decode(take(Number(size)));
-  const list = (size) => Array.from({ length: Number(size) }, value);
+  const readUint = (size) => BigInt(`0x${toHex(readBytes(size))}`);
+  const readString = (size) => new TextDecoder().decode(readBytes(Number(size)));
+  const readArray = (size) => Array.from({ length: Number(size) }, readValue);
 
-  function value() {
-    const head = take(1)[0];
-    if (head < 0x80) return String(head);
-    if (head >= 0x90 && head < 0xa0) return list(head & 15);
-    if (head >= 0xa0 && head < 0xc0) return text(head & 31);
-    if (head >= 0xc4 && head <= 0xc6) return toHex(take(Number(number(2 ** (head - 0xc4)))));
-    if (head >= 0xcc && head <= 0xcf) return String(number(2 ** (head - 0xcc)));
-    if (head >= 0xd9 && head <= 0xdb) return text(number(2 ** (head - 0xd9)));
-    if (head === 0xdc) return list(number(2));
+  function readValue() {
+    const marker = readBytes(1)[0];
+    if (marker < 0x80) return String(marker);
+    if (marker >= 0x90 && marker < 0xa0) return readArray(marker & 15);
+    if (marker >= 0xa0 && marker < 0xc0) return readString(marker & 31);
+    if (marker >= 0xc4 && marker <= 0xc6) return toHex(readBytes(Number(readUint(2 ** (marker - 0xc4)))));
+    if (marker >= 0xcc && marker <= 0xcf) return String(readUint(2 ** (marker - 0xcc)));
+    if (marker >= 0xd9 && marker <= 0xdb) return readString(readUint(2 ** (marker - 0xd9)));
+    if (marker === 0xdc) return readArray(readUint(2));
     throw new RangeError("unsupported msgpack type");
   }
 
   try {
-    const said = value();
-    return at === bytes.length ? said : toHex(bytes);
+    const result = readValue();
+    return offset === bytes.length ? result : toHex(bytes);
   } catch (error) {
     if (!(error instanceof RangeError)) throw error;
     return toHex(bytes);
@@ -95,14 +95,14 @@ const DECIMALS = new Map([
 ]);
 
 /** Returns an asset's decimal places, from the genesis document or else from its ISO 4217 code. */
-export const decimalsOf = (asset, assets) => Number(assets.find(({ code }) => code === asset)?.exponent ?? DECIMALS.get(asset) ?? 2);
+export const getDecimalPlaces = (asset, assets) => Number(assets.find(({ code }) => code === asset)?.exponent ?? DECIMALS.get(asset) ?? 2);
 
 /** Formats an amount with all of its asset's decimal places. */
-export function amountOf(minor, asset, assets) {
-  const decimals = decimalsOf(asset, assets);
-  const digits = String(minor).padStart(decimals + 1, "0");
-  const whole = digits.slice(0, digits.length - decimals);
-  return `${whole}${decimals === 0 ? "" : `.${digits.slice(-decimals)}`} ${asset}`;
+export function formatAmount(amountMinor, asset, assets) {
+  const decimals = getDecimalPlaces(asset, assets);
+  const digits = String(amountMinor).padStart(decimals + 1, "0");
+  const integerPart = digits.slice(0, digits.length - decimals);
+  return `${integerPart}${decimals === 0 ? "" : `.${digits.slice(-decimals)}`} ${asset}`;
 }
 
 /**
@@ -110,32 +110,32 @@ export function amountOf(minor, asset, assets) {
  * share a number, so the label adds the period, and a count if that is not enough.
  */
 export function labelFindings(findings) {
-  const seen = new Map();
-  return findings.map(({ rule, window_s: window = 0n }) => {
-    const hours = window / 3600n;
+  const labelCounts = new Map();
+  return findings.map(({ rule, window_s: windowSeconds = 0n }) => {
+    const hours = windowSeconds / 3600n;
     const period = hours <= 24n ? `/${hours}h` : `/${hours / 24n}d`;
-    const label = window > 0n && Number(rule.slice(1)) >= 100 ? `${rule}${period}` : rule;
-    seen.set(label, (seen.get(label) ?? 0) + 1);
-    return seen.get(label) === 1 ? label : `${label}#${seen.get(label)}`;
+    const label = windowSeconds > 0n && Number(rule.slice(1)) >= 100 ? `${rule}${period}` : rule;
+    labelCounts.set(label, (labelCounts.get(label) ?? 0) + 1);
+    return labelCounts.get(label) === 1 ? label : `${label}#${labelCounts.get(label)}`;
   });
 }
 
 /**
- * Returns a label and a description for an AML finding. `amount` formats minor units of the
+ * Returns a label and a description for an AML finding. `formatMinor` formats minor units of the
  * payment's asset.
  */
-export function sawIn(finding, amount, label = finding.rule) {
-  const { version, outcome, unit = "MINOR", window_s: window = 0n } = finding;
-  const write = { MINOR: amount, COUNT: String, BASIS_POINTS: (part) => `${part} bp`, SECONDS: (time) => `${time} s` }[unit] ?? String;
-  const saw = write(finding.observed ?? finding.observed_minor);
-  const threshold = write(finding.threshold ?? finding.threshold_minor);
-  const over = window === 0n ? "" : window === EVER_S ? " since the account was opened" : ` in ${window} s`;
-  return [`rule ${label}`, `version ${version}, ${outcome}: saw ${saw}${over} of ${threshold}`];
+export function buildFindingRow(finding, formatMinor, label = finding.rule) {
+  const { version, outcome, unit = "MINOR", window_s: windowSeconds = 0n } = finding;
+  const format = { MINOR: formatMinor, COUNT: String, BASIS_POINTS: (basisPoints) => `${basisPoints} bp`, SECONDS: (seconds) => `${seconds} s` }[unit] ?? String;
+  const observed = format(finding.observed ?? finding.observed_minor);
+  const threshold = format(finding.threshold ?? finding.threshold_minor);
+  const windowText = windowSeconds === 0n ? "" : windowSeconds === LIFETIME_WINDOW_S ? " since the account was opened" : ` in ${windowSeconds} s`;
+  return [`rule ${label}`, `version ${version}, ${outcome}: saw ${observed}${windowText} of ${threshold}`];
 }
 
 /** Formats a record's key for display, such as `account/` and hex, `asset/USD` or `rules`. */
-export function nameOf(key) {
+export function formatRecordKey(key) {
   const name = Array.from(key, (byte) => String.fromCharCode(byte)).join("");
-  for (const of of ["account/", "tier/"]) if (name.startsWith(of)) return `${of}${toHex(key.subarray(of.length))}`;
+  for (const prefix of ["account/", "tier/"]) if (name.startsWith(prefix)) return `${prefix}${toHex(key.subarray(prefix.length))}`;
   return /^[!-~]+$/.test(name) ? name : toHex(key);
 }

@@ -1,22 +1,22 @@
 // Verifies a proof file against a genesis file. The page, the npm package and the tests all use it.
 
-import { decimalOf } from "./amounts.js";
+import { formatDecimal } from "./amounts.js";
 import { toHex } from "./bytes.js";
-import { genesisFromBytes, kindOf, proofFromBytes, recordFromBytes } from "./document.js";
-import { paidLegsOf } from "./legs.js";
+import { detectProofKind, parseGenesis, parseProof, parseRecord } from "./document.js";
+import { getPaidLegs } from "./legs.js";
 import { Refused } from "./refused.js";
-import { EXIT_INTERIM, networkOf, verifyAbsence, verifyReceipt, verifyRecord } from "./verify.js";
+import { EXIT_INTERIM, deriveNetwork, verifyAbsence, verifyReceipt, verifyRecord } from "./verify.js";
 
-const VERIFY = { receipt: verifyReceipt, absence: verifyAbsence, record: verifyRecord };
+const VERIFIERS = { receipt: verifyReceipt, absence: verifyAbsence, record: verifyRecord };
 
 /**
  * Returns the verification result from `verify.js`, or { refused: { file, code, detail } } if a
  * file cannot be parsed. `file` is "genesis", "receipt", "absence" or "record". Any error other
  * than `Refused` is a bug, and is thrown.
  */
-export function verdictOf(proofBytes, genesisBytes) {
-  const network = readAs("genesis", () => networkOf(genesisFromBytes(genesisBytes)));
-  return network.refused === undefined ? verdictIn(network, proofBytes) : network;
+export function verifyProofFile(proofBytes, genesisBytes) {
+  const network = parseOrRefuse("genesis", () => deriveNetwork(parseGenesis(genesisBytes)));
+  return network.refused === undefined ? verifyProofForNetwork(network, proofBytes) : network;
 }
 
 /**
@@ -25,34 +25,34 @@ export function verdictOf(proofBytes, genesisBytes) {
  * `reserved`: it proves that the payer's funds were reserved as of its block.
  * `legs`: the amounts that it proves were paid.
  */
-export function paymentVerdictOf(proofBytes, genesisBytes) {
-  const verdict = verdictOf(proofBytes, genesisBytes);
+export function verifyPaymentProof(proofBytes, genesisBytes) {
+  const verdict = verifyProofFile(proofBytes, genesisBytes);
   const genuine = verdict.ok === true;
-  const legs = verdict.status === "SETTLED" ? paidIn(proofFromBytes(proofBytes, "receipt"), genesisFromBytes(genesisBytes)) : [];
-  const answers = { paid: legs.length > 0, reserved: genuine && verdict.status === "HELD" };
-  return { ...verdict, genuine, ok: genuine && verdict.exit_code !== EXIT_INTERIM, ...answers, legs };
+  const legs = verdict.status === "SETTLED" ? listPaidLegs(parseProof(proofBytes, "receipt"), parseGenesis(genesisBytes)) : [];
+  const paymentFlags = { paid: legs.length > 0, reserved: genuine && verdict.status === "HELD" };
+  return { ...verdict, genuine, ok: genuine && verdict.exit_code !== EXIT_INTERIM, ...paymentFlags, legs };
 }
 
-function paidIn(receipt, genesis) {
-  const shown = ({ debtor, creditor, asset, moved_minor: moved }) => ({
+function listPaidLegs(receipt, genesis) {
+  const formatLeg = ({ debtor, creditor, asset, moved_minor: movedMinor }) => ({
     payer: toHex(debtor),
     payee: toHex(creditor),
-    amount: decimalOf({ genesis }, moved, asset),
+    amount: formatDecimal({ genesis }, movedMinor, asset),
     asset,
   });
-  return paidLegsOf(receipt).filter((leg) => leg.own).map(shown);
+  return getPaidLegs(receipt).filter((leg) => leg.own).map(formatLeg);
 }
 
-/** Like `verdictOf`, for a network whose genesis file has already been parsed. */
-export function verdictIn(network, proofBytes) {
-  const kind = kindOf(proofBytes);
-  const proof = readAs(kind, () => (kind === "record" ? recordFromBytes(proofBytes) : proofFromBytes(proofBytes, kind)));
-  return proof.refused === undefined ? VERIFY[kind](proof, network) : proof;
+/** Like `verifyProofFile`, for a network whose genesis file has already been parsed. */
+export function verifyProofForNetwork(network, proofBytes) {
+  const kind = detectProofKind(proofBytes);
+  const proof = parseOrRefuse(kind, () => (kind === "record" ? parseRecord(proofBytes) : parseProof(proofBytes, kind)));
+  return proof.refused === undefined ? VERIFIERS[kind](proof, network) : proof;
 }
 
-function readAs(file, read) {
+function parseOrRefuse(file, parse) {
   try {
-    return read();
+    return parse();
   } catch (error) {
     if (!(error instanceof Refused)) throw error;
     return { refused: { file, code: error.code, detail: error.detail } };

@@ -3,16 +3,16 @@
 (() => {
   "use strict";
 
-  const KEPT = "tallystick-request";
-  const given = decodeURIComponent(location.hash.slice(1));
-  const isOne = /^tallystick:/i.test(given);
-  if (isOne) sessionStorage.setItem(KEPT, given);
+  const STORAGE_KEY = "tallystick-request";
+  const fragment = decodeURIComponent(location.hash.slice(1));
+  const isPaymentRequest = /^tallystick:/i.test(fragment);
+  if (isPaymentRequest) sessionStorage.setItem(STORAGE_KEY, fragment);
 
   const form = document.getElementById("asked");
-  const text = isOne ? given : sessionStorage.getItem(KEPT);
-  if (!form || !text) return;
-  sessionStorage.removeItem(KEPT);
+  const requestText = isPaymentRequest ? fragment : sessionStorage.getItem(STORAGE_KEY);
+  if (!form || !requestText) return;
+  sessionStorage.removeItem(STORAGE_KEY);
   history.replaceState(null, "", location.pathname);
-  form.elements.request.value = text;
+  form.elements.request.value = requestText;
   form.requestSubmit();
 })();

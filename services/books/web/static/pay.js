@@ -3,18 +3,18 @@
   "use strict";
 
   const form = document.getElementById("sign");
-  const said = document.getElementById("said");
+  const statusElement = document.getElementById("said");
   const wallet = window.ethereum;
-  const say = (text) => { said.textContent = text; };
+  const showStatus = (text) => { statusElement.textContent = text; };
 
   if (!wallet) {
-    say(`No wallet was found in this browser. Install one that holds your key, or use the command ${form.dataset.command || "tallystick pay"}.`);
+    showStatus(`No wallet was found in this browser. Install one that holds your key, or use the command ${form.dataset.command || "tallystick pay"}.`);
     return;
   }
-  say("");
+  showStatus("");
 
   /* Wallets sign only for their active chain. Switching fails with error 4902 if the wallet does not know this one. */
-  async function choose(chainId) {
+  async function switchChain(chainId) {
     if (await wallet.request({ method: "eth_chainId" }) === chainId) return;
     await wallet.request({ method: "wallet_switchEthereumChain", params: [{ chainId }] });
   }
@@ -25,18 +25,18 @@
     const button = form.querySelector("button");
     button.disabled = true;
     try {
-      say("Confirm the request in your wallet.");
+      showStatus("Confirm the request in your wallet.");
       const [address] = await wallet.request({ method: "eth_requestAccounts" });
-      await choose(form.dataset.chain);
+      await switchChain(form.dataset.chain);
       form.elements.signature.value = await wallet.request({
         method: "eth_signTypedData_v4",
         params: [address, form.dataset.typed],
       });
-      say("Signed. Submitting…");
+      showStatus("Signed. Submitting…");
       form.requestSubmit();
     } catch (error) {
-      const unknown = error && error.code === 4902;
-      say(unknown
+      const isUnknownChain = error && error.code === 4902;
+      showStatus(isUnknownChain
         ? `Your wallet does not know this network. Add it with chain ID ${Number(form.dataset.chain)} and the RPC URL of your bank’s “tallystick web3 run” service.`
         : `Nothing was signed: ${(error && error.message) || error}`);
       button.disabled = false;
