@@ -22,7 +22,8 @@ export function buildAbsenceSteps(absence, network) {
   const { transaction, digest, proof } = absence;
   if (isUndecoded(transaction)) return [["transaction", () => assertProof(false, undecodableMessage(transaction))]];
   const stateRoot = proof.block.result.state_root;
-  const windowStartMs = transaction.valid_until_ms - (transaction.valid_until_ms % network.genesis.parameters.window_ms);
+  const windowStartMs =
+    transaction.valid_until_ms - (transaction.valid_until_ms % network.genesis.parameters.window_ms);
   return [
     ["transaction", () => checkTransaction(absence, network)],
     ["identity", () => checkIdentity(transaction, digest, network)],
@@ -38,7 +39,10 @@ function checkTransaction({ version, transaction }, { chain, genesis }) {
   assertProof(version === 1n, `non-inclusion proof version ${version} is not supported`);
   assertProof(transaction.chain === chain, "the transaction is for another network");
   assertProof(transaction.lane === genesis.lane, "the transaction is for another lane");
-  assertProof(transaction.witnesses.length === 0, "the transaction in a non-inclusion proof must not contain signatures");
+  assertProof(
+    transaction.witnesses.length === 0,
+    "the transaction in a non-inclusion proof must not contain signatures",
+  );
   const fieldError = findFieldError(transaction);
   assertProof(fieldError === null, fieldError);
   return "the transaction's bytes are canonical and for this network";
@@ -59,7 +63,12 @@ function checkWindowClosed({ mark, mark_proof: proof }, stateRoot, windowStartMs
 
 function checkWindowRecord({ window, window_proof: proof }, stateRoot, windowStartMs) {
   const encodedWindow = window === null ? null : CLOSED_WINDOW.encode(window);
-  const isProven = verifyStateProof(stateRoot, concatBytes(encodeAscii("window/"), toBigEndian(windowStartMs, 8)), encodedWindow, proof);
+  const isProven = verifyStateProof(
+    stateRoot,
+    concatBytes(encodeAscii("window/"), toBigEndian(windowStartMs, 8)),
+    encodedWindow,
+    proof,
+  );
   assertProof(isProven, "the proof of the expiry window's record does not match the state root");
   if (window === null) return "the expiry window has no record, so no transaction was ordered in it";
   return `the expiry window has ${window.count} entries under root ${toHex(window.root)}`;
@@ -79,7 +88,9 @@ function checkAbsent({ window, before, after }, searchKey) {
     assertProof(isIncluded, "the Merkle path of a neighbouring entry is invalid");
   }
   const sortsAfterLeft = before === null || compareBytes(before.entry, searchKey) < 0;
-  const sortsBeforeRight = after === null || compareBytes(after.entry.subarray(0, PAYMENT_KEY_BYTES), searchKey.subarray(0, PAYMENT_KEY_BYTES)) > 0;
+  const sortsBeforeRight =
+    after === null ||
+    compareBytes(after.entry.subarray(0, PAYMENT_KEY_BYTES), searchKey.subarray(0, PAYMENT_KEY_BYTES)) > 0;
   assertProof(sortsAfterLeft && sortsBeforeRight, "the digest does not sort between the two neighbouring entries");
   return `the digest is absent: it would sort between entries ${gapStart - 1n} and ${gapEnd} of ${window.count}`;
 }

@@ -8,8 +8,12 @@ import { getDecimalPlaces } from "./values.js";
 export function parseAmount({ genesis }, amount, asset) {
   const decimalPlaces = getDecimalPlaces(asset, genesis.assets);
   const match = typeof amount === "string" ? /^(0|[1-9][0-9]*)(?:\.([0-9]+))?$/.exec(amount) : null;
-  const amountMinor = match && (match[2] ?? "").length <= decimalPlaces ? BigInt(match[1] + (match[2] ?? "").padEnd(decimalPlaces, "0")) : 0n;
-  if (amountMinor === 0n) throw new Refused("BAD_FIELD", `amount must be a positive decimal string such as "12.50", not ${amount}`);
+  const amountMinor =
+    match && (match[2] ?? "").length <= decimalPlaces
+      ? BigInt(match[1] + (match[2] ?? "").padEnd(decimalPlaces, "0"))
+      : 0n;
+  if (amountMinor === 0n)
+    throw new Refused("BAD_FIELD", `amount must be a positive decimal string such as "12.50", not ${amount}`);
   return amountMinor;
 }
 

@@ -22,7 +22,17 @@ export async function open({ nodes, books = [], token, ...clientOptions }) {
 }
 
 const createFetchTransport = (baseUrl, token) => async (method, path, body) => {
-  const headers = { Accept: ACCEPT_HEADER, Authorization: `Bearer ${token}`, ...(body === null ? {} : { "Content-Type": "application/json" }) };
-  const response = await fetch(baseUrl.replace(/\/$/, "") + path, { method, body, headers, credentials: "omit", signal: AbortSignal.timeout(RESPONSE_TIMEOUT_MS) });
+  const headers = {
+    Accept: ACCEPT_HEADER,
+    Authorization: `Bearer ${token}`,
+    ...(body === null ? {} : { "Content-Type": "application/json" }),
+  };
+  const response = await fetch(baseUrl.replace(/\/$/, "") + path, {
+    method,
+    body,
+    headers,
+    credentials: "omit",
+    signal: AbortSignal.timeout(RESPONSE_TIMEOUT_MS),
+  });
   return { status: response.status, bytes: new Uint8Array(await response.arrayBuffer()) };
 };

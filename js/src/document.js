@@ -6,14 +6,22 @@ import { decodeUtf8, minifyJson, parseJson, sortKeys, stringifyJson } from "./js
 import { TRANSACTION_SCHEMAS, findKindName } from "./kinds.js";
 import { Refused, malformedError } from "./refused.js";
 import { bytes } from "./schema.js";
-import { GENESIS, NAMED_KIND_COUNT, RECORD, buildAbsenceSchema, buildReceipt2Schema, buildReceiptSchema } from "./shapes.js";
+import {
+  GENESIS,
+  NAMED_KIND_COUNT,
+  RECORD,
+  buildAbsenceSchema,
+  buildReceipt2Schema,
+  buildReceiptSchema,
+} from "./shapes.js";
 import { unpackValue } from "./unpacking.js";
 
 const GENESIS_FILE_BYTES_MAX = 16 * 1024 * 1024;
 const RECEIPT_BYTES_MAX = 3 * 1024 * 1024;
 const TRANSACTION_BYTES_MAX = 8_192;
 const JSON_CONTAINERS_MAX = 8_192;
-const FORMAT_PATTERN = /^[ \t\n\v\f\r]*\{[ \t\n\v\f\r]*"format"[ \t\n\v\f\r]*:[ \t\n\v\f\r]*"tallystick\/(absence|record)"/;
+const FORMAT_PATTERN =
+  /^[ \t\n\v\f\r]*\{[ \t\n\v\f\r]*"format"[ \t\n\v\f\r]*:[ \t\n\v\f\r]*"tallystick\/(absence|record)"/;
 
 const BYTES = bytes(0, Infinity);
 const TRANSACTION = { read: readTransaction, write: writeTransaction };
@@ -26,7 +34,8 @@ const PROOF_SCHEMAS = {
 /**
  * Returns a file's declared format, "absence" or "record". Anything else is treated as a "receipt".
  */
-export const detectProofKind = (data) => FORMAT_PATTERN.exec(String.fromCharCode(...data.subarray(0, 256)))?.[1] ?? "receipt";
+export const detectProofKind = (data) =>
+  FORMAT_PATTERN.exec(String.fromCharCode(...data.subarray(0, 256)))?.[1] ?? "receipt";
 
 /**
  * Parses a receipt or non-inclusion proof. Serializing the result must reproduce the file exactly,
@@ -53,7 +62,10 @@ export function parseProof(data, kind) {
   const proof = schema.read(fields, false);
   const serialized = new Map([["format", format], ...schema.write(proof, false)]);
   if (`${stringifyJson(serialized, 2)}\n` !== decodeUtf8(data)) {
-    throw new Refused("NON_CANONICAL", `the ${kind === "receipt" ? "receipt" : "proof"} file is not in canonical form; it may have been edited or reformatted`);
+    throw new Refused(
+      "NON_CANONICAL",
+      `the ${kind === "receipt" ? "receipt" : "proof"} file is not in canonical form; it may have been edited or reformatted`,
+    );
   }
   return proof;
 }
@@ -106,7 +118,11 @@ function readTransaction(json) {
   const kind = fields.get("kind");
   fields.delete("kind");
   if (fields.has("bytes")) return readRawTransaction(fields.get("bytes"));
-  if (typeof kind !== "string" || !Object.hasOwn(TRANSACTION_SCHEMAS, kind) || TRANSACTION_SCHEMAS[kind].tag > NAMED_KIND_COUNT) {
+  if (
+    typeof kind !== "string" ||
+    !Object.hasOwn(TRANSACTION_SCHEMAS, kind) ||
+    TRANSACTION_SCHEMAS[kind].tag > NAMED_KIND_COUNT
+  ) {
     throw malformedError("transaction: unknown kind");
   }
   return { kind, ...TRANSACTION_SCHEMAS[kind].read(fields, false) };
@@ -138,11 +154,15 @@ function decodeTransaction(kind, raw) {
 export const undecodableMessage = ({ kind }) => `this release cannot decode the bytes as a transaction of kind ${kind}`;
 
 /** Returns a transaction's kind as files write it: a name up to kind 12, and then a number. */
-export const getSerializedKind = ({ kind }) => (TRANSACTION_SCHEMAS[kind]?.tag > NAMED_KIND_COUNT ? BigInt(TRANSACTION_SCHEMAS[kind].tag) : kind);
+export const getSerializedKind = ({ kind }) =>
+  TRANSACTION_SCHEMAS[kind]?.tag > NAMED_KIND_COUNT ? BigInt(TRANSACTION_SCHEMAS[kind].tag) : kind;
 
 function writeTransaction(transaction) {
   if (transaction.bytes !== undefined) {
-    return new Map([["kind", getSerializedKind(transaction)], ["bytes", BYTES.write(transaction.bytes)]]);
+    return new Map([
+      ["kind", getSerializedKind(transaction)],
+      ["bytes", BYTES.write(transaction.bytes)],
+    ]);
   }
   return new Map([["kind", transaction.kind], ...TRANSACTION_SCHEMAS[transaction.kind].write(transaction, false)]);
 }

@@ -43,7 +43,8 @@ const TYPES = parseTypeFields({
   NewRole: "string role,address holder,uint64 afterMs,bytes32 replaces",
   TwoAbove: "string asset,uint64 amountMinor",
   LimitSet: "string asset,uint8 tier,address holder,LimitRow[] rows,bytes32 replaces",
-  LimitRow: "uint8 measure,uint8 period,bool perCustomer,uint64 threshold,uint8 action,uint8 ifMissing,uint16 waitMs,bool visible",
+  LimitRow:
+    "uint8 measure,uint8 period,bool perCustomer,uint64 threshold,uint8 action,uint8 ifMissing,uint16 waitMs,bool visible",
   Leg: "address debtor,address creditor,string asset,uint64 amountMinor",
   BusinessDay: `uint32 date,uint64 openMs,${CLOSING_FIELDS}`,
   Badge: "address account,uint32 bank,string name,uint64 untilMs",
@@ -103,7 +104,10 @@ export function buildTypedData({ chain, hash }, transaction) {
 
 function toTypedJson(type, value) {
   if (type.endsWith("[]")) return value.map((item) => toTypedJson(type.slice(0, -2), item));
-  if (type in TYPES) return Object.fromEntries(TYPES[type].map(([fieldType, field]) => [field, toTypedJson(fieldType, value[toSnakeCase(field)])]));
+  if (type in TYPES)
+    return Object.fromEntries(
+      TYPES[type].map(([fieldType, field]) => [field, toTypedJson(fieldType, value[toSnakeCase(field)])]),
+    );
   if (type === "bool") return value;
   return value instanceof Uint8Array ? `0x${toHex(value)}` : String(value);
 }
@@ -112,11 +116,14 @@ function toTypedJson(type, value) {
  * Returns the digest of a payee credential (`Badge`), which a bank signs to identify an account's
  * owner.
  */
-export const hashBadge = (separator, badge) => keccak_256(concatBytes(Uint8Array.of(0x19, 0x01), separator, hashStruct("Badge", badge)));
+export const hashBadge = (separator, badge) =>
+  keccak_256(concatBytes(Uint8Array.of(0x19, 0x01), separator, hashStruct("Badge", badge)));
 
 /** Returns the digest that a payee signs to request a split. Its domain has no salt. */
 export function hashSplit(chain, split) {
-  const hashes = ["EIP712Domain(string name,string version,uint256 chainId)", "Tallystick", "1"].map((text) => keccak_256(encodeUtf8(text)));
+  const hashes = ["EIP712Domain(string name,string version,uint256 chainId)", "Tallystick", "1"].map((text) =>
+    keccak_256(encodeUtf8(text)),
+  );
   const separator = keccak_256(concatBytes(...hashes, encodeWord("uint256", chain)));
   return keccak_256(concatBytes(Uint8Array.of(0x19, 0x01), separator, hashStruct("SplitRequest", split)));
 }

@@ -22,31 +22,57 @@ export function buildTransactionRows(proof, { assets }) {
   const { transaction, outcome, findings } = proof;
   const { kind, account, id } = transaction.account === undefined ? outcome : transaction;
   const formatMinor = (amountMinor, asset = transaction.asset) => formatAmount(amountMinor, asset, assets);
-  const rows = [["kind", String(kind)], ["account", toHex(account)], ["id", toHex(id)]];
+  const rows = [
+    ["kind", String(kind)],
+    ["account", toHex(account)],
+    ["id", toHex(id)],
+  ];
   const reason = lookUpReason(outcome?.reason ?? null);
   const reasonRows = reason === null ? [] : [["reason", reason.sentence]];
   const legs = getPaidLegs(proof);
-  if (legs.length === 0) return [...reasonRows, ...rows, ...(DETAIL_ROW_BUILDERS[kind]?.(transaction, formatMinor) ?? [])];
+  if (legs.length === 0)
+    return [...reasonRows, ...rows, ...(DETAIL_ROW_BUILDERS[kind]?.(transaction, formatMinor) ?? [])];
   // A finding does not name its asset.
   const [asset, ...otherAssets] = new Set(legs.filter((leg) => leg.own).map((leg) => leg.asset));
-  const formatObserved = (amountMinor) => (otherAssets.length === 0 ? formatMinor(amountMinor, asset) : `${amountMinor} minor units`);
+  const formatObserved = (amountMinor) =>
+    otherAssets.length === 0 ? formatMinor(amountMinor, asset) : `${amountMinor} minor units`;
   const disclosedFindings = findings?.findings ?? outcome?.findings ?? [];
-  const findingRows = labelFindings(disclosedFindings).map((label, index) => buildFindingRow(disclosedFindings[index], formatObserved, label));
-  const paymentRows = kind === "INSTRUCTION" ? buildInstructionRows(transaction, legs, formatMinor) : buildPaymentRows(transaction, legs[0], formatMinor);
+  const findingRows = labelFindings(disclosedFindings).map((label, index) =>
+    buildFindingRow(disclosedFindings[index], formatObserved, label),
+  );
+  const paymentRows =
+    kind === "INSTRUCTION"
+      ? buildInstructionRows(transaction, legs, formatMinor)
+      : buildPaymentRows(transaction, legs[0], formatMinor);
   return [...reasonRows, ...paymentRows, ...rows, ...findingRows];
 }
 
-function buildPaymentRows(transaction, { debtor, creditor, amount_minor: signedMinor, moved_minor: movedMinor }, formatMinor) {
-  const partialRows = movedMinor === 0n || movedMinor === signedMinor ? [] : [["originally held", formatMinor(signedMinor)]];
-  const seizureRows = transaction.kind === "SEIZE" ? [["seized from", toHex(debtor)], buildReferenceRow(transaction)] : [];
-  return [["amount", formatMinor(movedMinor || signedMinor)], ...partialRows, ["creditor", toHex(creditor)], ...seizureRows];
+function buildPaymentRows(
+  transaction,
+  { debtor, creditor, amount_minor: signedMinor, moved_minor: movedMinor },
+  formatMinor,
+) {
+  const partialRows =
+    movedMinor === 0n || movedMinor === signedMinor ? [] : [["originally held", formatMinor(signedMinor)]];
+  const seizureRows =
+    transaction.kind === "SEIZE" ? [["seized from", toHex(debtor)], buildReferenceRow(transaction)] : [];
+  return [
+    ["amount", formatMinor(movedMinor || signedMinor)],
+    ...partialRows,
+    ["creditor", toHex(creditor)],
+    ...seizureRows,
+  ];
 }
 
 function buildInstructionRows(transaction, legs, formatMinor) {
-  const deadlineRows = transaction.settle_by_ms === 0n ? [] : [["settle by", formatTimestamp(transaction.settle_by_ms)]];
+  const deadlineRows =
+    transaction.settle_by_ms === 0n ? [] : [["settle by", formatTimestamp(transaction.settle_by_ms)]];
   if (isAuthorization(transaction)) {
     const [{ creditor, asset, amount_minor: signedMinor, moved_minor: movedMinor }] = legs;
-    const returnedRows = movedMinor === 0n || movedMinor === signedMinor ? [] : [["returned to the payer", formatMinor(signedMinor - movedMinor, asset)]];
+    const returnedRows =
+      movedMinor === 0n || movedMinor === signedMinor
+        ? []
+        : [["returned to the payer", formatMinor(signedMinor - movedMinor, asset)]];
     return [
       ["form", "authorization"],
       ["captured", movedMinor === 0n ? "nothing" : formatMinor(movedMinor, asset)],
@@ -58,8 +84,12 @@ function buildInstructionRows(transaction, legs, formatMinor) {
     ];
   }
   const isSettled = legs.some((leg) => leg.moved_minor > 0n);
-  const describeLegStatus = (leg) => (!isSettled ? "not paid" : leg.own ? "paid" : "paid by the counterparty, which has its own receipt");
-  const buildLegRow = (leg, index) => [`leg ${index + 1}`, `${formatMinor(leg.amount_minor, leg.asset)}: ${describeLegStatus(leg)}\nfrom ${toHex(leg.debtor)}\nto ${toHex(leg.creditor)}`];
+  const describeLegStatus = (leg) =>
+    !isSettled ? "not paid" : leg.own ? "paid" : "paid by the counterparty, which has its own receipt";
+  const buildLegRow = (leg, index) => [
+    `leg ${index + 1}`,
+    `${formatMinor(leg.amount_minor, leg.asset)}: ${describeLegStatus(leg)}\nfrom ${toHex(leg.debtor)}\nto ${toHex(leg.creditor)}`,
+  ];
   const form = isDeal(transaction) ? "one side of a deal" : legs.length > 1 ? "split payment" : "payment";
   return [["form", form], ...legs.map(buildLegRow), ...deadlineRows];
 }
@@ -68,7 +98,8 @@ const buildReferenceRow = ({ by_authority: byAuthority, reference }) => [
   byAuthority ? "order of the freeze authority" : "bank's reference",
   isZero(reference) ? "none" : toHex(reference),
 ];
-const buildFlagRows = (label, bits) => (bits === 0n ? [] : [[label, FLAG_LABELS.filter((_, index) => (bits >> BigInt(index)) & 1n).join(", ")]]);
+const buildFlagRows = (label, bits) =>
+  bits === 0n ? [] : [[label, FLAG_LABELS.filter((_, index) => (bits >> BigInt(index)) & 1n).join(", ")]];
 
 /** The rows of the kinds that pay no account. Their receipts do not prove a payment. */
 const DETAIL_ROW_BUILDERS = {
@@ -93,11 +124,17 @@ const DETAIL_ROW_BUILDERS = {
     buildReferenceRow(restriction),
   ],
   MANAGE_QUEUE: ({ action, priority, payer, payment: digest }) => [
-    ["action", { 1: `set the priority to ${PRIORITY_LABELS[priority]}`, 2: "move to the front", 3: "move to the end" }[action]],
+    [
+      "action",
+      { 1: `set the priority to ${PRIORITY_LABELS[priority]}`, 2: "move to the front", 3: "move to the end" }[action],
+    ],
     ["payer", toHex(payer)],
     ["payment digest", toHex(digest)],
   ],
-  SET_CALENDAR: ({ asset, days }) => [["asset", asset], ["business days", days.map(({ date }) => formatDate(date)).join(", ") || "none"]],
+  SET_CALENDAR: ({ asset, days }) => [
+    ["asset", asset],
+    ["business days", days.map(({ date }) => formatDate(date)).join(", ") || "none"],
+  ],
   EXTEND_DAY: (day) => [
     ["business day", `${formatDate(day.date)}, ${day.asset}`],
     ["customer cut-off", formatTimestamp(day.customer_cutoff_ms)],
@@ -105,7 +142,10 @@ const DETAIL_ROW_BUILDERS = {
     ["close", formatTimestamp(day.close_ms)],
   ],
   REPLACE_SEED: ({ holder }) => [["new seed for account", toHex(holder)]],
-  LINK_CUSTOMER: ({ customer, holders }) => [["customer", toHex(customer)], ["accounts", holders.map(toHex).join("\n")]],
+  LINK_CUSTOMER: ({ customer, holders }) => [
+    ["customer", toHex(customer)],
+    ["accounts", holders.map(toHex).join("\n")],
+  ],
   CHANGE_POLICY: ({ for_bank: forBank, limit_sets: limitSets }) => [
     ["policy of", forBank ? "the sender's bank" : "the network"],
     ...limitSets.map(({ asset, tier, holder, rows }) => [

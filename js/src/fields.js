@@ -32,7 +32,9 @@ export function findFieldError(transaction) {
       return findChangeError(transaction) ?? findPolicyError(transaction);
     case "LINK_CUSTOMER":
       if (isZero(transaction.customer)) return "the customer's pseudonym must not be all zeros";
-      return isStrictlyAscending(transaction.holders, compareBytes) ? null : "holders must be unique and sorted in ascending order";
+      return isStrictlyAscending(transaction.holders, compareBytes)
+        ? null
+        : "holders must be unique and sorted in ascending order";
     case "RESTRICT":
       return findOrderError(transaction) ?? findRestrictionError(transaction);
     case "SEIZE":
@@ -40,7 +42,9 @@ export function findFieldError(transaction) {
     case "INSTRUCTION":
       return findLegsError(transaction) ?? findPendingError(transaction);
     case "MANAGE_QUEUE":
-      return transaction.priority && transaction.action !== SET_PRIORITY ? "priority must be 0 unless the action sets the priority" : null;
+      return transaction.priority && transaction.action !== SET_PRIORITY
+        ? "priority must be 0 unless the action sets the priority"
+        : null;
     case "SET_CALENDAR":
       return findCalendarError(transaction.days);
     case "EXTEND_DAY":
@@ -61,7 +65,9 @@ function findKeysError(keys, threshold) {
 function findAppointmentError({ deciders, two_above: dualApprovalLimits }) {
   if (!isStrictlyAscending(deciders, compareBytes)) return "deciders must be unique and sorted in ascending order";
   const compareAssets = (left, right) => (left.asset < right.asset ? -1 : 1);
-  return isStrictlyAscending(dualApprovalLimits, compareAssets) ? null : "two_above must be sorted by asset, with no duplicates";
+  return isStrictlyAscending(dualApprovalLimits, compareAssets)
+    ? null
+    : "two_above must be sorted by asset, with no duplicates";
 }
 
 function findMembersError({ leaving, joining, spares, checkpoint_keys: keys }) {
@@ -80,7 +86,8 @@ function findMembersError({ leaving, joining, spares, checkpoint_keys: keys }) {
 }
 
 function findCheckpointKeysError(keys, joiningIds) {
-  const keysMatch = keys.length === joiningIds.length && keys.every(({ member }, index) => member === joiningIds[index]);
+  const keysMatch =
+    keys.length === joiningIds.length && keys.every(({ member }, index) => member === joiningIds[index]);
   if (keys.length === 0 || keysMatch) return null;
   return "there must be exactly one checkpoint key per joining validator, in the same order";
 }
@@ -93,31 +100,39 @@ function findReadinessError(memberIds) {
 function findChangeError(change) {
   const sortFields = { limits: ["rule", "asset", "tier"], tiers: ["holder"], assets: ["code"], roles: ["role"] };
   for (const [name, fields] of Object.entries(sortFields)) {
-    if (!isStrictlyAscending(change[name], compareByFields(fields))) return `${name} must be unique and sorted in ascending order`;
+    if (!isStrictlyAscending(change[name], compareByFields(fields)))
+      return `${name} must be unique and sorted in ascending order`;
   }
   for (const { role, after_ms: afterMs } of change.roles) {
-    if (role === "successor" && afterMs < DAY_MS) return "a successor's waiting period (after_ms) must be at least one day";
+    if (role === "successor" && afterMs < DAY_MS)
+      return "a successor's waiting period (after_ms) must be at least one day";
     if (role !== "successor" && afterMs !== 0n) return `after_ms applies only to the successor role, not to ${role}`;
   }
   return null;
 }
 
 function findPolicyError({ for_bank: forBank, limits, tiers, assets, roles, limit_sets: limitSets }) {
-  if (!isStrictlyAscending(limitSets, compareByFields(["asset", "tier", "holder"]))) return "limit_sets must be unique and sorted by asset, tier and account";
-  if (forBank && limits.length + tiers.length + assets.length > 0) return "a bank can change only its own limit rows and roles";
+  if (!isStrictlyAscending(limitSets, compareByFields(["asset", "tier", "holder"])))
+    return "limit_sets must be unique and sorted by asset, tier and account";
+  if (forBank && limits.length + tiers.length + assets.length > 0)
+    return "a bank can change only its own limit rows and roles";
   if (forBank && limitSets.length + roles.length === 0) return "the bank's change has no limit rows and no roles";
   const hasMisplacedRows = limitSets.some(({ holder, tier }) => !isZero(holder) && (tier !== 0n || !forBank));
   return hasMisplacedRows ? "only a bank can set limit rows for an account, and their tier must be 0" : null;
 }
 
 function findOrderError({ by_authority: byAuthority, reference }) {
-  return byAuthority && isZero(reference) ? "the freeze authority must give the hash of its order as the reference" : null;
+  return byAuthority && isZero(reference)
+    ? "the freeze authority must give the hash of its order as the reference"
+    : null;
 }
 
 function findRestrictionError({ add, lift, asset, amount_minor: amount, whole_customer: wholeCustomer }) {
-  if (add & lift || !(add | lift)) return "a restriction must add or lift at least one flag, and cannot do both to one flag";
+  if (add & lift || !(add | lift))
+    return "a restriction must add or lift at least one flag, and cannot do both to one flag";
   const blocksAmount = (add & BLOCK_AMOUNT) !== 0n;
-  if ((asset !== "") !== blocksAmount || (amount !== 0n) !== blocksAmount) return "give an asset and an amount if, and only if, the restriction blocks an amount";
+  if ((asset !== "") !== blocksAmount || (amount !== 0n) !== blocksAmount)
+    return "give an asset and an amount if, and only if, the restriction blocks an amount";
   return blocksAmount && wholeCustomer ? "an amount can be blocked on an account, but not on a customer" : null;
 }
 
@@ -125,23 +140,34 @@ function findLegsError(instruction) {
   const { account, legs, capturer, request } = instruction;
   const ownLegs = legs.filter(({ debtor }) => bytesEqual(debtor, account));
   const countDistinct = (getKey) => new Set(legs.map(getKey)).size;
-  if (ownLegs.length === 0 || countDistinct(({ debtor }) => toHex(debtor)) > 2) return "the sender must pay at least one leg, and at most one other account can pay";
-  if (countDistinct(({ creditor, asset }) => toHex(creditor) + asset) < legs.length) return "a payee appears twice for one asset; combine those legs";
+  if (ownLegs.length === 0 || countDistinct(({ debtor }) => toHex(debtor)) > 2)
+    return "the sender must pay at least one leg, and at most one other account can pay";
+  if (countDistinct(({ creditor, asset }) => toHex(creditor) + asset) < legs.length)
+    return "a payee appears twice for one asset; combine those legs";
   const sumForAsset = (asset) => ownLegs.reduce((sum, leg) => sum + (leg.asset === asset ? leg.amount_minor : 0n), 0n);
-  if (ownLegs.some(({ asset }) => sumForAsset(asset) > AMOUNT_MAX)) return "the legs of one asset add up to more than the largest amount";
+  if (ownLegs.some(({ asset }) => sumForAsset(asset) > AMOUNT_MAX))
+    return "the legs of one asset add up to more than the largest amount";
   if (isAuthorization(instruction) && legs.length > 1) return "an authorization must have exactly one leg";
   if (bytesEqual(capturer, account)) return "the payer cannot be the capturer of its own authorization";
   return isDeal(instruction) && isZero(request) ? "a deal must have a name" : null;
 }
 
 function findPendingError(instruction) {
-  const { legs, options, settle_by_ms: settleByMs, earliest_ms: earliestMs, valid_until_ms: validUntilMs } = instruction;
+  const {
+    legs,
+    options,
+    settle_by_ms: settleByMs,
+    earliest_ms: earliestMs,
+    valid_until_ms: validUntilMs,
+  } = instruction;
   const reservesFunds = isDeal(instruction) || isAuthorization(instruction);
   const mayQueue = options & MAY_QUEUE;
   if (reservesFunds && options) return "an authorization or deal cannot also be held for review or queued";
   if (mayQueue && legs.length > 1) return "a payment that may be queued must have exactly one leg";
-  if (earliestMs && !(mayQueue && earliestMs <= settleByMs)) return "earliest_ms requires a payment that may be queued, and must not exceed settle_by_ms";
-  if (!settleByMs && (reservesFunds || mayQueue || options & MAY_HOLD)) return "an instruction that can be pending must have a settle_by_ms";
+  if (earliestMs && !(mayQueue && earliestMs <= settleByMs))
+    return "earliest_ms requires a payment that may be queued, and must not exceed settle_by_ms";
+  if (!settleByMs && (reservesFunds || mayQueue || options & MAY_HOLD))
+    return "an instruction that can be pending must have a settle_by_ms";
   return settleByMs > validUntilMs + 30n * DAY_MS ? "settle_by_ms must be at most 30 days after valid_until_ms" : null;
 }
 

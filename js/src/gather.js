@@ -68,8 +68,7 @@ export function hedgeRequests(servers, attempt) {
 /** Returns `callback(servers)`, and then abandons the requests that are still open. */
 export async function withAbortableServers(servers, callback) {
   const controllers = servers.map(() => new AbortController());
-  const bindSignal = (server, index) => (method, path, body) =>
-    server(method, path, body, controllers[index].signal);
+  const bindSignal = (server, index) => (method, path, body) => server(method, path, body, controllers[index].signal);
   try {
     return await callback(servers.map(bindSignal));
   } finally {

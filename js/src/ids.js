@@ -34,7 +34,11 @@ export function toIdBytes(id) {
   if (id === null) return crypto.getRandomValues(new Uint8Array(32));
   const digits = String(id).replace(/^0x/i, "");
   if (/^[0-9a-fA-F]{64}$/.test(digits)) return fromHex(digits.toLowerCase());
-  if (!/^[A-Za-z0-9._/:-]{1,64}$/.test(id) || /^[0-9a-fA-F]{40,}$/.test(digits) || /^[0-9a-fA-F]+(-[0-9a-fA-F]+){4}$/.test(digits)) {
+  if (
+    !/^[A-Za-z0-9._/:-]{1,64}$/.test(id) ||
+    /^[0-9a-fA-F]{40,}$/.test(digits) ||
+    /^[0-9a-fA-F]+(-[0-9a-fA-F]+){4}$/.test(digits)
+  ) {
     throw new Refused("BAD_FIELD", "id must be 64 hex digits, or 1 to 64 letters, digits and . _ / : -");
   }
   return taggedHash("payment-reference", encodeUtf8(id));

@@ -56,18 +56,24 @@ export function checkInstructionOutcome(instruction, { status, cause }, reasonCo
   const statusAndCause = `${status} ${cause}`;
   const allowsReason = (codes) => codes !== undefined && (!REASONS.has(reasonCode) || codes.includes(reasonCode));
   const wasNeverPending = ["REJECTED TRANSACTION", "EXPIRED TRANSACTION"].includes(statusAndCause);
-  const isPossible = wasNeverPending ? !PENDING_ONLY_REASONS.includes(reasonCode) : tables.some((table) => allowsReason(table[statusAndCause]));
+  const isPossible = wasNeverPending
+    ? !PENDING_ONLY_REASONS.includes(reasonCode)
+    : tables.some((table) => allowsReason(table[statusAndCause]));
   assertProof(isPossible, `${formName} cannot have this status, cause and reason`);
   if (cause === "LAPSED") {
     assertProof(instruction.settle_by_ms < timeMs, "the instruction expired before its deadline");
   }
-  if (status === "SETTLED") assertProof(instruction.earliest_ms <= timeMs, "the payment was settled before earliest_ms");
+  if (status === "SETTLED")
+    assertProof(instruction.earliest_ms <= timeMs, "the payment was settled before earliest_ms");
 }
 
 /** Returns the form's name for messages, and the tables of its outcomes. */
 function classifyInstruction(instruction) {
   if (isAuthorization(instruction)) return ["an authorization", [AUTHORIZATION_OUTCOMES]];
   if (isDeal(instruction)) return ["a side of a deal", [IMMEDIATE_OUTCOMES, DEAL_OUTCOMES]];
-  const enabledOptions = [[MAY_HOLD, REVIEW_OUTCOMES], [MAY_QUEUE, QUEUE_OUTCOMES]].filter(([option]) => instruction.options & option);
+  const enabledOptions = [
+    [MAY_HOLD, REVIEW_OUTCOMES],
+    [MAY_QUEUE, QUEUE_OUTCOMES],
+  ].filter(([option]) => instruction.options & option);
   return ["a payment with these options", [IMMEDIATE_OUTCOMES, ...enabledOptions.map(([, table]) => table)]];
 }

@@ -54,7 +54,11 @@ class JsonReader {
     if (firstChar === "{") return this.readObject(depth);
     if (firstChar === "[") return this.readArray(depth);
     if (firstChar === '"') return this.readString();
-    for (const [keyword, value] of [["true", true], ["false", false], ["null", null]]) {
+    for (const [keyword, value] of [
+      ["true", true],
+      ["false", false],
+      ["null", null],
+    ]) {
       if (this.text.startsWith(keyword, this.position)) {
         this.position += keyword.length;
         return value;

@@ -7,7 +7,8 @@ export const MAY_QUEUE = 2n;
 
 export const isZero = (bytes) => bytes.every((byte) => byte === 0);
 export const isAuthorization = (transaction) => transaction.kind === "INSTRUCTION" && !isZero(transaction.capturer);
-export const isDeal = ({ kind, account, legs }) => kind === "INSTRUCTION" && legs.some(({ debtor }) => !bytesEqual(debtor, account));
+export const isDeal = ({ kind, account, legs }) =>
+  kind === "INSTRUCTION" && legs.some(({ debtor }) => !bytesEqual(debtor, account));
 
 /**
  * Returns every leg as { debtor, creditor, asset, amount_minor, own }. `own` is false for the legs
@@ -22,6 +23,7 @@ export function getLegs(transaction) {
 
 /** Like `getLegs`, and adds `moved_minor`: what the payee of each leg received in this outcome. */
 export function getPaidLegs({ transaction, outcome }) {
-  const getMovedAmount = (leg, index) => (outcome?.status === "SETTLED" ? (outcome.moved_minor?.[index] ?? leg.amount_minor) : 0n);
+  const getMovedAmount = (leg, index) =>
+    outcome?.status === "SETTLED" ? (outcome.moved_minor?.[index] ?? leg.amount_minor) : 0n;
   return getLegs(transaction).map((leg, index) => ({ ...leg, moved_minor: getMovedAmount(leg, index) }));
 }

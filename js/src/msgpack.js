@@ -20,7 +20,10 @@ export const packBinary = (bytes) => concatBytes(packLengthHeader(bytes.length, 
 
 /** Encodes a string, given as UTF-8 bytes. */
 export function packString(bytes) {
-  return concatBytes(bytes.length < 32 ? Uint8Array.of(0xa0 | bytes.length) : packLengthHeader(bytes.length, 0xd9), bytes);
+  return concatBytes(
+    bytes.length < 32 ? Uint8Array.of(0xa0 | bytes.length) : packLengthHeader(bytes.length, 0xd9),
+    bytes,
+  );
 }
 
 export function packArrayHeader(length) {

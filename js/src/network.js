@@ -90,11 +90,16 @@ export class Network {
     const request = parseUnverifiedRequest(text, this.network);
     const amountMinor = amount === null ? request.amountMinor : parseAmount(this.network, amount, request.asset);
     if (amountMinor === 0n) throw new Refused("BAD_FIELD", "the request has no fixed amount; pass the amount to pay");
-    if (request.amountMinor !== 0n && request.amountMinor !== amountMinor) throw new Refused("BAD_FIELD", "the amount differs from the amount in the request");
+    if (request.amountMinor !== 0n && request.amountMinor !== amountMinor)
+      throw new Refused("BAD_FIELD", "the amount differs from the amount in the request");
     if (request.capture === "manual" && !mayWait) {
-      throw new Refused("BAD_FIELD", "the payee captures this payment later, so its outcome is not final; pass { mayWait: true }");
+      throw new Refused(
+        "BAD_FIELD",
+        "the payee captures this payment later, so its outcome is not final; pass { mayWait: true }",
+      );
     }
-    if (request.several) return withIdempotencyKey(id, (idBytes) => this.#payRequest(request, amountMinor, idBytes, { mayWait, again }));
+    if (request.several)
+      return withIdempotencyKey(id, (idBytes) => this.#payRequest(request, amountMinor, idBytes, { mayWait, again }));
     if (id !== null) throw new Refused("BAD_FIELD", "do not pass an id for a single-use request; it is paid at most once");
     return this.#payRequest(request, amountMinor, new Uint8Array(), { mayWait, again });
   }
@@ -111,9 +116,11 @@ export class Network {
     const kindFields = mayWait ? buildHoldableFields(ZERO_HASH) : { kind: "TRANSFER", settle_by_ms: 0n };
     return withIdempotencyKey(id, async (idBytes) => {
       const existingOutcome = id === null ? null : await this.#servers.lookUp(idBytes, { forEver: false });
-      const outcome = existingOutcome ?? (await this.#signAndSubmit({ ...kindFields, ...fields, id: idBytes, valid_until_ms: validUntilMs }));
+      const outcome =
+        existingOutcome ?? (await this.#signAndSubmit({ ...kindFields, ...fields, id: idBytes, valid_until_ms: validUntilMs }));
       const expectedTerms = [toHex(fields.creditor), formatDecimal(this.network, fields.amount_minor, asset), asset];
-      if (`${[outcome.payee, outcome.amount, outcome.asset]}` !== `${expectedTerms}` || outcome.capturer !== null) throw idTakenError(outcome);
+      if (`${[outcome.payee, outcome.amount, outcome.asset]}` !== `${expectedTerms}` || outcome.capturer !== null)
+        throw idTakenError(outcome);
       return requireFinalUnlessWaiting(mayWait, outcome);
     });
   }
@@ -177,11 +184,14 @@ export class Network {
       // The request may have been paid while its credential was valid, so look it up anyway. A
       // payer who was only told to ask for a new request would pay twice.
       const maySend = signatureError === null && withdrawnOutcome === null;
-      const outcome = maySend ? await this.#attemptPayment(request, amountMinor, id, mayWait) : await this.#servers.lookUp(id, { forEver: true });
+      const outcome = maySend
+        ? await this.#attemptPayment(request, amountMinor, id, mayWait)
+        : await this.#servers.lookUp(id, { forEver: true });
       if (outcome === null && withdrawnOutcome !== null) return withdrawnOutcome;
       if (outcome === null) throw signatureError;
       const failedBefore = outcome.before && outcome.final && outcome.status !== "SETTLED";
-      if (failedBefore && !again && (withdrawnOutcome !== null || WITHDRAWAL_REASONS.includes(outcome.reason))) withdrawnOutcome = outcome;
+      if (failedBefore && !again && (withdrawnOutcome !== null || WITHDRAWAL_REASONS.includes(outcome.reason)))
+        withdrawnOutcome = outcome;
       if (failedBefore) continue;
       if (!isPaymentOfRequest(outcome, request)) throw idTakenError(outcome);
       return requireFinalUnlessWaiting(mayWait, outcome);
@@ -203,7 +213,11 @@ export class Network {
     });
     if (existingOutcome !== null) return existingOutcome;
     if (isExpired) throw new Refused("SETTLE_BY_PASSED", "the request has expired; ask the payee for a new one");
-    if (!isPlainPayment) return this.#signAndSubmit({ id, ...buildInstruction(request, this.account, amountMinor, { nowMs, validUntilMs, mayWait }) });
+    if (!isPlainPayment)
+      return this.#signAndSubmit({
+        id,
+        ...buildInstruction(request, this.account, amountMinor, { nowMs, validUntilMs, mayWait }),
+      });
     const fields = { creditor: request.badge.account, amount_minor: amountMinor, asset: request.asset, id };
     if (mayWait) {
       const deadline = BigInt(Math.min(validUntilMs, request.untilMs));
@@ -217,7 +231,9 @@ export class Network {
   #computeValidityMs(mayWait, requestedMs) {
     const maxValidityMs = Number(this.network.genesis.parameters.max_validity_ms);
     if (requestedMs === null) {
-      return mayWait ? Math.max(maxValidityMs - CLOCK_MARGIN_MS, Math.floor(maxValidityMs / 2)) : Math.min(DEFAULT_VALIDITY_MS, maxValidityMs);
+      return mayWait
+        ? Math.max(maxValidityMs - CLOCK_MARGIN_MS, Math.floor(maxValidityMs / 2))
+        : Math.min(DEFAULT_VALIDITY_MS, maxValidityMs);
     }
     if (Number.isInteger(requestedMs) && requestedMs > 0 && requestedMs <= maxValidityMs) return requestedMs;
     throw new Refused("BAD_FIELD", `validForMs must be a whole number from 1 to ${maxValidityMs}`);
@@ -229,24 +245,30 @@ export class Network {
     const transaction = { ...envelope, ...fields, witnesses: [] };
     const digest = hashTransaction(separator, transaction);
     transaction.witnesses = [await createWitness(this.#signer, digest, buildTypedData(this.network, transaction))];
-    const outcome = await this.#servers.submit(toHex(encodeTransaction(transaction)), transaction, digest).catch(async (error) => {
-      // An overloaded node also refuses a resubmission. Look for a receipt, so that a settled
-      // payment is never reported as refused.
-      const existingOutcome = error instanceof Refused ? await this.#servers.findReceipt(transaction.id) : null;
-      if (existingOutcome === null) throw error;
-      return existingOutcome;
-    });
+    const outcome = await this.#servers
+      .submit(toHex(encodeTransaction(transaction)), transaction, digest)
+      .catch(async (error) => {
+        // An overloaded node also refuses a resubmission. Look for a receipt, so that a settled
+        // payment is never reported as refused.
+        const existingOutcome = error instanceof Refused ? await this.#servers.findReceipt(transaction.id) : null;
+        if (existingOutcome === null) throw error;
+        return existingOutcome;
+      });
     if (outcome.reason !== "ID_TAKEN") return outcome;
     const originalOutcome = await this.#servers.findReceipt(transaction.id);
-    if (originalOutcome === null) throw new OutcomeUnknown("this id was already used, but no server returned its receipt; do not pay by another method");
+    if (originalOutcome === null)
+      throw new OutcomeUnknown("this id was already used, but no server returned its receipt; do not pay by another method");
     return originalOutcome;
   }
 
   #deriveRootAccount() {
     if (this.key === null) throw new Refused("BAD_FIELD", "pass `account`, or a signer with a `publicKey`");
     const bank = this.network.genesis.participants.find(({ keys }) => keys.some((key) => compareBytes(key, this.key) === 0));
-    if (bank === undefined) throw new Refused("BAD_FIELD", "this key does not belong to a bank's root account; pass `account` as well");
-    return toHex(taggedHash("account-id", toBigEndian(this.network.chain, 8), toBigEndian(bank.id, 4), toBigEndian(0n, 8)).subarray(0, 20));
+    if (bank === undefined)
+      throw new Refused("BAD_FIELD", "this key does not belong to a bank's root account; pass `account` as well");
+    return toHex(
+      taggedHash("account-id", toBigEndian(this.network.chain, 8), toBigEndian(bank.id, 4), toBigEndian(0n, 8)).subarray(0, 20),
+    );
   }
 }
 

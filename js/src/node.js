@@ -39,12 +39,25 @@ export async function open(folder, { as = "", keystore, password, secret, signer
   const config = JSON.parse(readFileSync(configPath, "utf8"));
   const readFirstLine = (name) => readFileSync(join(configDir, name), "utf8").split(/\r?\n/, 1)[0];
   const keystorePath = keystore ?? join(configDir, `wallets/${as}.keystore.json`);
-  const loadSecret = () => decryptKeystore(JSON.parse(readFileSync(keystorePath, "utf8")), password ?? readFirstLine(`wallets/${as}.password`));
+  const loadSecret = () =>
+    decryptKeystore(
+      JSON.parse(readFileSync(keystorePath, "utf8")),
+      password ?? readFirstLine(`wallets/${as}.password`),
+    );
   const secretKey = secret ?? (signer ? undefined : loadSecret());
-  const bearerToken = token ?? (existsSync(join(configDir, `tokens/${as}.jwt`)) ? readFirstLine(`tokens/${as}.jwt`).trim() : "");
-  const createTransports = (entries) => (Array.isArray(entries) ? entries : []).map((entry) => createPinnedTransport(entry, bearerToken));
+  const bearerToken =
+    token ?? (existsSync(join(configDir, `tokens/${as}.jwt`)) ? readFirstLine(`tokens/${as}.jwt`).trim() : "");
+  const createTransports = (entries) =>
+    (Array.isArray(entries) ? entries : []).map((entry) => createPinnedTransport(entry, bearerToken));
   const genesis = readFileSync(join(configDir, config.genesis));
-  return new Network({ genesis, nodes: createTransports(config.endpoints), books: createTransports(selectBooksEndpoints(config, bearerToken)), secret: secretKey, signer, account });
+  return new Network({
+    genesis,
+    nodes: createTransports(config.endpoints),
+    books: createTransports(selectBooksEndpoints(config, bearerToken)),
+    secret: secretKey,
+    signer,
+    account,
+  });
 }
 
 /**
@@ -79,7 +92,8 @@ function createPinnedTransport({ name, url, tls_key_hash: pinnedKeyHash }, token
       clearTimeout(timer);
       socket.removeListener("error", done);
       const key = socket.getPeerX509Certificate().publicKey.export({ type: "spki", format: "der" });
-      const matchesPin = createHash("sha256").update(key).digest("hex") === pinnedKeyHash.replace(/^0x/, "").toLowerCase();
+      const matchesPin =
+        createHash("sha256").update(key).digest("hex") === pinnedKeyHash.replace(/^0x/, "").toLowerCase();
       if (matchesPin) return done(null, socket);
       socket.destroy();
       done(new Error(`the TLS key of ${name} does not match network.json`));
@@ -91,7 +105,10 @@ function createPinnedTransport({ name, url, tls_key_hash: pinnedKeyHash }, token
     return new Promise((resolve, reject) => {
       let sent = false;
       const fail = (error) => reject(Object.assign(error, { sent }));
-      const requestHeaders = body === null ? headers : { ...headers, "Content-Type": "application/json", "Content-Length": Buffer.byteLength(body) };
+      const requestHeaders =
+        body === null
+          ? headers
+          : { ...headers, "Content-Type": "application/json", "Content-Length": Buffer.byteLength(body) };
       const clientRequest = request(new URL(path, url), { method, agent, headers: requestHeaders }, (response) => {
         const chunks = [];
         let size = 0;
@@ -100,7 +117,9 @@ function createPinnedTransport({ name, url, tls_key_hash: pinnedKeyHash }, token
           if (size > RESPONSE_BYTES_MAX) clientRequest.destroy(new Error(`the response from ${name} is too large`));
           chunks.push(chunk);
         });
-        response.on("end", () => resolve({ status: response.statusCode, bytes: new Uint8Array(Buffer.concat(chunks)) }));
+        response.on("end", () =>
+          resolve({ status: response.statusCode, bytes: new Uint8Array(Buffer.concat(chunks)) }),
+        );
         response.on("error", fail);
       });
       timer = setTimeout(() => {
@@ -122,10 +141,17 @@ function createPinnedTransport({ name, url, tls_key_hash: pinnedKeyHash }, token
 /** Decrypts an Ethereum version 3 keystore, trying each Unicode normalization of the password. */
 function decryptKeystore({ crypto: encrypted }, password) {
   const ciphertext = Buffer.from(encrypted.ciphertext, "hex");
-  for (const candidate of new Set([password, ...["NFC", "NFD", "NFKC", "NFKD"].map((form) => password.normalize(form))])) {
+  for (const candidate of new Set([
+    password,
+    ...["NFC", "NFD", "NFKC", "NFKD"].map((form) => password.normalize(form)),
+  ])) {
     const key = deriveKey(encrypted, Buffer.from(candidate, "utf8"));
     if (toHex(keccak_256(Buffer.concat([key.subarray(16, 32), ciphertext]))) !== encrypted.mac) continue;
-    const decipher = createDecipheriv("aes-128-ctr", key.subarray(0, 16), Buffer.from(encrypted.cipherparams.iv, "hex"));
+    const decipher = createDecipheriv(
+      "aes-128-ctr",
+      key.subarray(0, 16),
+      Buffer.from(encrypted.cipherparams.iv, "hex"),
+    );
     return new Uint8Array(Buffer.concat([decipher.update(ciphertext), decipher.final()]));
   }
   throw new Refused("BAD_KEYSTORE", "wrong password for this keystore");
@@ -134,6 +160,12 @@ function decryptKeystore({ crypto: encrypted }, password) {
 function deriveKey({ kdf, kdfparams: params }, password) {
   const salt = Buffer.from(params.salt, "hex");
   if (kdf !== "scrypt") return pbkdf2Sync(password, salt, params.c, params.dklen, "sha256");
-  if (128 * params.n * params.r > SCRYPT_BYTES_MAX) throw new Refused("BAD_KEYSTORE", "the keystore's scrypt parameters require too much memory");
-  return scryptSync(password, salt, params.dklen, { N: params.n, r: params.r, p: params.p, maxmem: 2 * SCRYPT_BYTES_MAX });
+  if (128 * params.n * params.r > SCRYPT_BYTES_MAX)
+    throw new Refused("BAD_KEYSTORE", "the keystore's scrypt parameters require too much memory");
+  return scryptSync(password, salt, params.dklen, {
+    N: params.n,
+    r: params.r,
+    p: params.p,
+    maxmem: 2 * SCRYPT_BYTES_MAX,
+  });
 }

@@ -20,7 +20,9 @@ export function parsePaymentOptions(input, defaults) {
     const validNames = Object.keys(options).join(", ");
     throw new Refused("BAD_FIELD", `unknown option "${unknownName}"; the options are ${validNames}`);
   }
-  const nonBooleanName = Object.keys(defaults).find((name) => defaults[name] === false && typeof options[name] !== "boolean");
+  const nonBooleanName = Object.keys(defaults).find(
+    (name) => defaults[name] === false && typeof options[name] !== "boolean",
+  );
   if (nonBooleanName !== undefined) throw new Refused("BAD_FIELD", `${nonBooleanName} must be true or false`);
   return options;
 }

@@ -34,7 +34,11 @@ export const encodeOutcome = (outcome) => (isVersion2(outcome) ? OUTCOME_2 : OUT
 export const wasOrderedEarlier = (outcome) => isVersion2(outcome) && outcome.cause !== "TRANSACTION";
 
 export function checkOutcome(receipt) {
-  const { transaction, outcome, block: { header } } = receipt;
+  const {
+    transaction,
+    outcome,
+    block: { header },
+  } = receipt;
   const version = receipt.findings === undefined ? 1n : 2n;
   assertProof(receipt.version === version, `receipt version ${receipt.version} is not known`);
   assertProof(outcome.version === version, `outcome version ${outcome.version} is not known`);
@@ -102,7 +106,11 @@ function checkStatus(receipt) {
 
 /** Checks the outcomes that depend on an instruction's form, and that nothing else has them. */
 function checkInstructionForm(receipt) {
-  const { transaction, outcome, block: { header } } = receipt;
+  const {
+    transaction,
+    outcome,
+    block: { header },
+  } = receipt;
   const code = lookUpReason(outcome.reason)?.code;
   const reservesFunds = RESERVING_REASONS.includes(code);
   if (transaction.kind !== "INSTRUCTION") {
@@ -134,12 +142,15 @@ function checkMovedAmounts(transaction, { status, cause, moved_minor: movedAmoun
   const movesMoney = status === "SETTLED" && MONEY_MOVING_KINDS.includes(transaction.kind);
   const allowsPartial = cause === "POSTED" || typeof cause === "bigint";
   const isPartial = allowsPartial && 0n < movedAmounts[0] && movedAmounts[0] < transaction.amount_minor;
-  let amountsMatch = movesMoney ? movedAmounts.length === 1 && (movedAmounts[0] === transaction.amount_minor || isPartial) : movedAmounts.length === 0;
+  let amountsMatch = movesMoney
+    ? movedAmounts.length === 1 && (movedAmounts[0] === transaction.amount_minor || isPartial)
+    : movedAmounts.length === 0;
   if (status === "SETTLED" && transaction.kind === "INSTRUCTION") {
     const legs = getLegs(transaction);
     const isValidCapture = (leg, index) => 0n < movedAmounts[index] && movedAmounts[index] <= leg.amount_minor;
     const isPaidInFull = (leg, index) => movedAmounts[index] === (leg.own ? leg.amount_minor : 0n);
-    amountsMatch = movedAmounts.length === legs.length && legs.every(isAuthorization(transaction) ? isValidCapture : isPaidInFull);
+    amountsMatch =
+      movedAmounts.length === legs.length && legs.every(isAuthorization(transaction) ? isValidCapture : isPaidInFull);
   }
   assertProof(amountsMatch, "the outcome moves another amount than was signed");
 }

@@ -11,7 +11,8 @@ import { EXIT_INTERIM, deriveNetwork } from "./verify.js";
 /** A plain-language explanation of each check, for readers who do not know the format. */
 const EXPLANATIONS = {
   form: "Every field is present, has a valid size and is in canonical form.",
-  members: "The genesis file lists the first validators, and each later validator set is certified by the previous one.",
+  members:
+    "The genesis file lists the first validators, and each later validator set is certified by the previous one.",
   header: "The block belongs to the network of this genesis file.",
   link: "The block hash covers both the order of the transactions and their outcomes.",
   certificate: "A quorum of validators signed that block hash, so no conflicting block can be final.",
@@ -113,7 +114,10 @@ function renderFacts(verdict, kind, file) {
   if (verdict.consumed === false) rows.push(["about", "these bytes only: the payer's own payment may still settle"]);
   if (kind === "record") {
     const { key, value } = parseRecord(file);
-    rows.push(["record", formatRecordKey(key)], ...(value === null ? [["held", "there was no such record"]] : buildRecordRows(key, value)));
+    rows.push(
+      ["record", formatRecordKey(key)],
+      ...(value === null ? [["held", "there was no such record"]] : buildRecordRows(key, value)),
+    );
   }
   for (const [name, value] of rows) {
     appendElement(getElement("facts"), "dt", name);

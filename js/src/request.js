@@ -43,13 +43,19 @@ export const findPayeeBank = ({ badge }, network) => network.genesis.participant
 /** Returns whether at least `threshold` of `keys` have signed the request's payee credential. */
 export function isBadgeSigned({ badge }, { keys, threshold }, network) {
   const digest = hashBadge(network.separator, badge);
-  return keys.filter((key) => badge.signatures.some((signature) => verifySpendSignature(key, digest, signature))).length >= Number(threshold);
+  return (
+    keys.filter((key) => badge.signatures.some((signature) => verifySpendSignature(key, digest, signature))).length >=
+    Number(threshold)
+  );
 }
 
 /** Returns the error for a payee credential that the bank's keys have not signed. */
 export function unsignedBadgeError({ bank }, keySource) {
   const advice = "Unless you have already paid, ask the payee for a request with a new badge";
-  return new Refused("BAD_SIGNATURE", `the payee credential (badge) is not signed with the ${keySource} keys of ${bank}, so the account's owner is unverified. ${advice}`);
+  return new Refused(
+    "BAD_SIGNATURE",
+    `the payee credential (badge) is not signed with the ${keySource} keys of ${bank}, so the account's owner is unverified. ${advice}`,
+  );
 }
 
 /**
@@ -58,13 +64,18 @@ export function unsignedBadgeError({ bank }, keySource) {
  */
 export function parseUnverifiedRequest(text, network, nowMs = Date.now()) {
   const request = decodeRequestText(text);
-  if (!isValidName(request.reference) || !isValidName(request.name)) throw badFieldError("the request contains non-printable characters");
+  if (!isValidName(request.reference) || !isValidName(request.name))
+    throw badFieldError("the request contains non-printable characters");
   const termsError = request.version === 2 ? findTermsError(request) : null;
   if (termsError !== null) throw badFieldError(termsError);
   if (request.chain !== network.chain) throw new Refused("WRONG_CHAIN", "the request is for another network");
-  if (request.madeMs > nowMs + CLOCK_SKEW_MS) throw badFieldError("the request is dated in the future; check this machine's clock");
+  if (request.madeMs > nowMs + CLOCK_SKEW_MS)
+    throw badFieldError("the request is dated in the future; check this machine's clock");
   const bank = findPayeeBank(request, network);
-  if (bank === undefined) throw badFieldError(`the payee credential (badge) names bank ${request.badge.bank}, which is not in the genesis file`);
+  if (bank === undefined)
+    throw badFieldError(
+      `the payee credential (badge) names bank ${request.badge.bank}, which is not in the genesis file`,
+    );
   if (Number(request.badge.until_ms) < Math.min(nowMs, request.untilMs)) {
     throw badFieldError("the payee credential (badge) has expired; ask the payee for a new request");
   }
@@ -73,7 +84,9 @@ export function parseUnverifiedRequest(text, network, nowMs = Date.now()) {
 
 /** Returns the fields of a request that may be wrapped, quoted in a mail, or followed by words. */
 function decodeRequestText(text) {
-  const normalized = String(text).replace(/(?:%[0-9a-f]{2})+/gi, decodePercentEscapes).toUpperCase();
+  const normalized = String(text)
+    .replace(/(?:%[0-9a-f]{2})+/gi, decodePercentEscapes)
+    .toUpperCase();
   const pieces = normalized.split(BREAK_PATTERN);
   const match = /(TALLYSTICK:)([A-Z2-7]+)/.exec(pieces.join(""));
   if (match === null) throw badFieldError("this is not a payment request; a request begins with TALLYSTICK:");
@@ -81,7 +94,9 @@ function decodeRequestText(text) {
   // checksum shows at which.
   const [, scheme, encoded] = match;
   let offset = -match.index - scheme.length;
-  const breaks = pieces.map((piece) => (offset += piece.length)).filter((position) => position > 0 && position < encoded.length);
+  const breaks = pieces
+    .map((piece) => (offset += piece.length))
+    .filter((position) => position > 0 && position < encoded.length);
   for (const end of [encoded.length, ...breaks.slice(0, BREAKS_MAX)]) {
     const fields = end <= ENCODED_LENGTH_MAX ? decodePayload(encoded.slice(0, end)) : null;
     if (fields !== null) return fields;
@@ -97,7 +112,8 @@ function decodePayload(encoded) {
     const checksummed = decodeBase32(encoded);
     const payload = checksummed.subarray(0, -4);
     if (!bytesEqual(taggedHash("short-text", payload).subarray(0, 4), checksummed.subarray(-4))) return null;
-    if (payload[1] > 2 && payload[1] < 16) throw new Refused("NOT_AT_THIS_LEVEL", "this payment request has a newer format; upgrade tallystick to pay it");
+    if (payload[1] > 2 && payload[1] < 16)
+      throw new Refused("NOT_AT_THIS_LEVEL", "this payment request has a newer format; upgrade tallystick to pay it");
     return buildRequest(unpackValue(payload));
   } catch (error) {
     if (error.code === "NOT_AT_THIS_LEVEL") throw error;
@@ -106,13 +122,37 @@ function decodePayload(encoded) {
   }
 }
 
-function buildRequest([version, chain, badge, asset, amount, several, createdSeconds, expirySeconds, secret, reference, ...extraFields]) {
+function buildRequest([
+  version,
+  chain,
+  badge,
+  asset,
+  amount,
+  several,
+  createdSeconds,
+  expirySeconds,
+  secret,
+  reference,
+  ...extraFields
+]) {
   if (version !== 2n && (version !== 1n || extraFields.length > 0)) throw badFieldError("");
   const terms = version === 2n ? TERMS.unpack(extraFields) : null;
   const encodedTerms = terms === null ? [] : [packInteger(terms.capture_s), TERMS.fields.shares.encode(terms.shares)];
   const [account, bank, name, badgeExpirySeconds, signatures] = badge;
-  const leadingFields = [packInteger(version), packInteger(chain), packBinary(account), packString(encodeUtf8(asset)), packInteger(amount), packBoolean(several)];
-  const trailingFields = [packInteger(createdSeconds), packInteger(expirySeconds), packBinary(secret), packString(encodeUtf8(reference))];
+  const leadingFields = [
+    packInteger(version),
+    packInteger(chain),
+    packBinary(account),
+    packString(encodeUtf8(asset)),
+    packInteger(amount),
+    packBoolean(several),
+  ];
+  const trailingFields = [
+    packInteger(createdSeconds),
+    packInteger(expirySeconds),
+    packBinary(secret),
+    packString(encodeUtf8(reference)),
+  ];
   return {
     version: Number(version),
     chain,
@@ -125,7 +165,10 @@ function buildRequest([version, chain, badge, asset, amount, several, createdSec
     madeMs: Number(createdSeconds) * 1000,
     untilMs: Number(expirySeconds) * 1000,
     reference,
-    commitment: taggedHash("payment-request", concatBytes(packArrayHeader(10 + encodedTerms.length), ...leadingFields, ...trailingFields, ...encodedTerms)),
+    commitment: taggedHash(
+      "payment-request",
+      concatBytes(packArrayHeader(10 + encodedTerms.length), ...leadingFields, ...trailingFields, ...encodedTerms),
+    ),
     capture: terms?.capture_s ? "manual" : "automatic",
     captureWithinMs: Number(terms?.capture_s ?? 0) * 1000,
     split: (terms?.shares ?? []).map((share) => ({ account: toHex(share.account), amountMinor: share.amount_minor })),
@@ -138,7 +181,16 @@ function buildRequest([version, chain, badge, asset, amount, several, createdSec
  * the same payer.
  */
 export const deriveAttemptId = ({ commitment }, payer, attempt, idempotencyKey = new Uint8Array()) =>
-  taggedHash("payment-attempt", concatBytes(packArrayHeader(4), packBinary(commitment), packBinary(fromHex(payer)), packBinary(idempotencyKey), packInteger(attempt)));
+  taggedHash(
+    "payment-attempt",
+    concatBytes(
+      packArrayHeader(4),
+      packBinary(commitment),
+      packBinary(fromHex(payer)),
+      packBinary(idempotencyKey),
+      packInteger(attempt),
+    ),
+  );
 
 function decodeBase32(encoded) {
   const output = new Uint8Array(Math.floor((encoded.length * 5) / 8));

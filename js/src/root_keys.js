@@ -37,7 +37,13 @@ export class RootKeys {
     const bank = findPayeeBank(request, this.network);
     const now = Date.now();
     const cached = this.#cache.get(bank.id);
-    if (cached && now >= cached.fetchedAtMs && now - cached.fetchedAtMs < CACHE_TTL_MS && isBadgeSigned(request, cached.keySet, this.network)) return true;
+    if (
+      cached &&
+      now >= cached.fetchedAtMs &&
+      now - cached.fetchedAtMs < CACHE_TTL_MS &&
+      isBadgeSigned(request, cached.keySet, this.network)
+    )
+      return true;
     const keySet = await this.#fetchAgreedKeys(bank, now + RETRY_TIMEOUT_MS);
     this.#cache.set(bank.id, { fetchedAtMs: now, keySet });
     return isBadgeSigned(request, keySet, this.network);
@@ -52,14 +58,21 @@ export class RootKeys {
         throw error;
       });
       responses.push(keySet === TOO_OLD ? keySet : formatKeySet(keySet));
-      if (keySet === TOO_OLD || responses.filter((response) => response === responses.at(-1)).length < this.needed) throw new Error("not enough matching responses yet");
+      if (keySet === TOO_OLD || responses.filter((response) => response === responses.at(-1)).length < this.needed)
+        throw new Error("not enough matching responses yet");
       return keySet;
     };
-    const keySet = await withAbortableServers(this.nodes, (nodes) => Promise.any(nodes.map(queryForAgreement))).catch(() => null);
+    const keySet = await withAbortableServers(this.nodes, (nodes) => Promise.any(nodes.map(queryForAgreement))).catch(
+      () => null,
+    );
     if (keySet !== null) return keySet;
     // Nodes of an older release cannot report keys. Fall back to the genesis keys, unless any node
     // reports different ones.
-    if (responses.length >= this.needed && responses.every((response) => response === TOO_OLD || response === formatKeySet(bank))) return bank;
+    if (
+      responses.length >= this.needed &&
+      responses.every((response) => response === TOO_OLD || response === formatKeySet(bank))
+    )
+      return bank;
     const denials = errors.filter((error) => error instanceof Refused && ACCESS_DENIED_CODES.includes(error.code));
     if (denials.length >= this.needed) throw denials[0];
     if (errors.some(({ code }) => code === "NOT_READY") && Date.now() < deadlineMs) {
@@ -67,7 +80,9 @@ export class RootKeys {
       return this.#fetchAgreedKeys(bank, deadlineMs);
     }
     const reason = errors.at(-1)?.message ?? "their responses differ";
-    throw new OutcomeUnknown(`nothing was sent: too few nodes reported the current keys of ${bank.name} (${reason}); repeat the same call`);
+    throw new OutcomeUnknown(
+      `nothing was sent: too few nodes reported the current keys of ${bank.name} (${reason}); repeat the same call`,
+    );
   }
 }
 
@@ -76,6 +91,7 @@ async function fetchBankKeys(node, bank) {
   const { status, bytes } = await node("GET", `/v1/banks/${bank.id}/keys`, null);
   if (status === 404) return TOO_OLD;
   const body = parseJson(bytes);
-  if (status !== 200 || !(body.get("threshold") >= 1)) throw new Refused(String(body.get("code")), String(body.get("detail") ?? `HTTP ${status}`));
+  if (status !== 200 || !(body.get("threshold") >= 1))
+    throw new Refused(String(body.get("code")), String(body.get("detail") ?? `HTTP ${status}`));
   return { keys: body.get("keys").map((key) => fromHex(key)), threshold: body.get("threshold") };
 }

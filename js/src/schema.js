@@ -20,10 +20,17 @@ export const U63 = int(0n, 2n ** 63n - 1n);
 
 export function int(min, max) {
   const checkRange = (value, fieldPath) => {
-    if (typeof value !== "bigint" || value < min || value > max) throw malformedError(`${fieldPath}: expected an integer within the allowed range`);
+    if (typeof value !== "bigint" || value < min || value > max)
+      throw malformedError(`${fieldPath}: expected an integer within the allowed range`);
     return value;
   };
-  return { read: (json, readable, fieldPath) => checkRange(json, fieldPath), write: (value) => value, encode: packInteger, within: checkRange, unpack: checkRange };
+  return {
+    read: (json, readable, fieldPath) => checkRange(json, fieldPath),
+    write: (value) => value,
+    encode: packInteger,
+    within: checkRange,
+    unpack: checkRange,
+  };
 }
 
 /**
@@ -34,15 +41,22 @@ export function minorUnits(min, max) {
   const integerType = int(min, max);
   const read = (json, readable, fieldPath) => {
     if (readable) return integerType.within(json, fieldPath);
-    if (typeof json !== "string" || !/^[0-9]{1,19}$/.test(json)) throw malformedError(`${fieldPath}: expected a decimal string`);
+    if (typeof json !== "string" || !/^[0-9]{1,19}$/.test(json))
+      throw malformedError(`${fieldPath}: expected a decimal string`);
     return integerType.within(BigInt(json), fieldPath);
   };
-  return { read, write: (value, readable) => (readable ? value : value.toString()), encode: packInteger, unpack: integerType.unpack };
+  return {
+    read,
+    write: (value, readable) => (readable ? value : value.toString()),
+    encode: packInteger,
+    unpack: integerType.unpack,
+  };
 }
 
 export function bytes(min, max = min) {
   const read = (json, readable, fieldPath) => {
-    if (typeof json !== "string" || !(readable ? LOWERCASE_HEX_PATTERN : HEX_PATTERN).test(json)) throw malformedError(`${fieldPath}: expected a hex string`);
+    if (typeof json !== "string" || !(readable ? LOWERCASE_HEX_PATTERN : HEX_PATTERN).test(json))
+      throw malformedError(`${fieldPath}: expected a hex string`);
     const value = fromHex(json.replace(/[ \t\n\v\f\r]/g, ""));
     if (value.length < min || value.length > max) throw malformedError(`${fieldPath}: wrong length`);
     return value;
@@ -55,7 +69,8 @@ export function bytes(min, max = min) {
 export function text(min, max, pattern = /^/) {
   const read = (json, readable, fieldPath) => {
     const length = typeof json === "string" ? Array.from(json).length : -1;
-    if (length < min || length > max || !pattern.test(json)) throw malformedError(`${fieldPath}: expected a string of the allowed length and format`);
+    if (length < min || length > max || !pattern.test(json))
+      throw malformedError(`${fieldPath}: expected a string of the allowed length and format`);
     return json;
   };
   return { read, write: (value) => value, encode: (value) => packString(encodeUtf8(value)), unpack: read };
@@ -88,7 +103,8 @@ export const bool = {
 export function enumeration(numbers, reservedRange = null) {
   const names = new Map(Array.from(numbers, ([name, number]) => [number, name]));
   const read = (json, readable, fieldPath) => {
-    if (!readable && reservedRange !== null && typeof json === "bigint") return reservedRange.read(json, readable, fieldPath);
+    if (!readable && reservedRange !== null && typeof json === "bigint")
+      return reservedRange.read(json, readable, fieldPath);
     if (!(readable ? names : numbers).has(json)) throw malformedError(`${fieldPath}: unknown name`);
     return readable ? names.get(json) : json;
   };
@@ -108,7 +124,8 @@ export function list(itemType, min, max) {
     write: (values, readable) => values.map((element) => itemType.write(element, readable)),
     encode: (values) => concatBytes(packArrayHeader(values.length), ...values.map(itemType.encode)),
     unpack(values) {
-      if (!Array.isArray(values) || values.length < min || values.length > max) throw malformedError("expected an array of the allowed length");
+      if (!Array.isArray(values) || values.length < min || values.length > max)
+        throw malformedError("expected an array of the allowed length");
       return values.map((element) => itemType.unpack(element));
     },
   };
@@ -128,13 +145,17 @@ export function optional(type) {
  */
 export function struct(name, fields, tag = null) {
   const entries = Object.entries(fields);
-  const header = concatBytes(packArrayHeader(entries.length + (tag === null ? 0 : 1)), ...(tag === null ? [] : [packInteger(tag)]));
+  const header = concatBytes(
+    packArrayHeader(entries.length + (tag === null ? 0 : 1)),
+    ...(tag === null ? [] : [packInteger(tag)]),
+  );
   return {
     fields,
     tag,
     unpack(values) {
       const offset = tag === null ? 0 : 1;
-      if (!Array.isArray(values) || values.length !== offset + entries.length) throw malformedError(`${name}: a field is missing or unknown`);
+      if (!Array.isArray(values) || values.length !== offset + entries.length)
+        throw malformedError(`${name}: a field is missing or unknown`);
       return Object.fromEntries(entries.map(([field, type], index) => [field, type.unpack(values[offset + index])]));
     },
     read(json, readable) {

@@ -47,7 +47,8 @@ export class ServerClient {
         if (result?.get("receipt")) return this.#verifyOutcome(result.get("receipt"), transaction, { digest, raw });
         const code = String(result?.get("reason") ?? response.get("code") ?? status);
         const detail = String(result?.get("detail") ?? response.get("detail") ?? "");
-        if (result?.get("state") === "refused" || NOT_ACCEPTED_STATUSES.includes(status) || code === "NOT_READY") refusals.push(new Refused(code, detail));
+        if (result?.get("state") === "refused" || NOT_ACCEPTED_STATUSES.includes(status) || code === "NOT_READY")
+          refusals.push(new Refused(code, detail));
         else mayBeAccepted = true;
         lastErrorMessage = detail || lastErrorMessage;
       } catch (error) {
@@ -57,7 +58,8 @@ export class ServerClient {
       return null;
     });
     if (outcome !== null) return outcome;
-    if (mayBeAccepted || refusals.length < this.needed) throw new OutcomeUnknown(`the outcome is not known yet (${lastErrorMessage}); repeat the same call`);
+    if (mayBeAccepted || refusals.length < this.needed)
+      throw new OutcomeUnknown(`the outcome is not known yet (${lastErrorMessage}); repeat the same call`);
     throw refusals[0];
   }
 
@@ -71,15 +73,25 @@ export class ServerClient {
     if (!verdict.ok) throw new Error(`a node's receipt failed verification: ${verdict.checks.at(-1).sentence}`);
     const { outcome, transaction } = proof;
     const matchesId = bytesEqual(outcome.id, id) && toHex(outcome.account) === this.account;
-    if (!matchesId || (sent !== null && !bytesEqual(outcome.digest, sent.digest))) throw new Error("a node returned the receipt of a different payment");
+    if (!matchesId || (sent !== null && !bytesEqual(outcome.digest, sent.digest)))
+      throw new Error("a node returned the receipt of a different payment");
     // Anyone can sign this digest with their own key and have that copy rejected, while the
     // original may still settle.
-    if (sent !== null && UNAUTHORISED_REASONS.includes(verdict.reason) && toHex(encodeTransaction(transaction)) !== sent.raw) {
+    if (
+      sent !== null &&
+      UNAUTHORISED_REASONS.includes(verdict.reason) &&
+      toHex(encodeTransaction(transaction)) !== sent.raw
+    ) {
       throw new Error("a node returned the receipt of a copy signed with other keys");
     }
     const legs = PAYMENT_KINDS.includes(transaction.kind) ? getPaidLegs(proof).filter((leg) => leg.own) : [];
     const paid = verdict.status === "SETTLED" && getPaidLegs(proof).length > 0;
-    const formatTotal = (asset, assetLegs, field) => formatDecimal(this.network, assetLegs.reduce((sum, leg) => sum + leg[field], 0n), asset);
+    const formatTotal = (asset, assetLegs, field) =>
+      formatDecimal(
+        this.network,
+        assetLegs.reduce((sum, leg) => sum + leg[field], 0n),
+        asset,
+      );
     const summarizeAmounts = (asset, assetLegs) => {
       const moved = formatTotal(asset, assetLegs, "moved_minor");
       return { amount: paid ? moved : formatTotal(asset, assetLegs, "amount_minor"), moved, asset };
@@ -93,7 +105,10 @@ export class ServerClient {
       reason: verdict.reason,
       payer: this.account,
       payee: legs.length === 1 ? toHex(legs[0].creditor) : "",
-      ...summarizeAmounts(asset, legs.filter((leg) => leg.asset === asset)),
+      ...summarizeAmounts(
+        asset,
+        legs.filter((leg) => leg.asset === asset),
+      ),
       legs: legs.map((leg) => ({ payee: toHex(leg.creditor), ...summarizeAmounts(leg.asset, [leg]) })),
       capturer: isAuthorization(transaction) ? toHex(transaction.capturer) : null,
       authorized: isAuthorization(transaction) ? formatTotal(asset, legs, "amount_minor") : null,
@@ -114,8 +129,12 @@ export class ServerClient {
    * the id is unused within the two days for which the ledger reserves ids.
    */
   async lookUp(id, { forEver }) {
-    const enough = (responses) => responses.filter((response) => response === UNUSED || isOutcome(response)).length >= this.needed;
-    const responses = await gatherResponses(this.nodes, (node) => this.#queryReceipt(node, id), { conclusive: isFinal, enough });
+    const enough = (responses) =>
+      responses.filter((response) => response === UNUSED || isOutcome(response)).length >= this.needed;
+    const responses = await gatherResponses(this.nodes, (node) => this.#queryReceipt(node, id), {
+      conclusive: isFinal,
+      enough,
+    });
     const countResponses = (...values) => responses.filter((response) => values.includes(response)).length;
     const outcome = findLatestOutcome(responses);
     if (outcome) return outcome;
@@ -147,7 +166,9 @@ export class ServerClient {
 
   async findReceipt(id) {
     const stopConditions = { conclusive: isFinal, enough: (responses) => responses.some(isOutcome) };
-    return findLatestOutcome(await gatherResponses([...this.nodes, ...this.books], (server) => this.#queryReceipt(server, id), stopConditions));
+    return findLatestOutcome(
+      await gatherResponses([...this.nodes, ...this.books], (server) => this.#queryReceipt(server, id), stopConditions),
+    );
   }
 
   /**

@@ -20,7 +20,8 @@ export async function isSplitSignedByPayee({ split, payee, key }, nodes, require
     return status === 200 ? body.get("is_current") : null;
   };
   let confirmations = 0;
-  const hasAgreement = (responses, expected) => responses.filter((response) => response === expected).length >= requiredCount;
+  const hasAgreement = (responses, expected) =>
+    responses.filter((response) => response === expected).length >= requiredCount;
   const responses = await gatherResponses(nodes, (node) => queryNode(node).catch(() => null), {
     conclusive: (response) => response === true && ++confirmations >= requiredCount,
     enough: (received) => hasAgreement(received, false),

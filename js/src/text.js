@@ -3,10 +3,12 @@
 import { PRINTABLE } from "./printable.js";
 
 /** The alternating start and end (exclusive) of each range of printable characters. */
-const RANGE_BOUNDARIES = PRINTABLE.trim().split(/\s+/).flatMap((range) => {
-  const [first, last = first] = range.split("-");
-  return [parseInt(first, 16), parseInt(last, 16) + 1];
-});
+const RANGE_BOUNDARIES = PRINTABLE.trim()
+  .split(/\s+/)
+  .flatMap((range) => {
+    const [first, last = first] = range.split("-");
+    return [parseInt(first, 16), parseInt(last, 16) + 1];
+  });
 
 /** Returns whether every character is printable, with no leading or trailing space. */
 export const isValidName = (text) => [...text].every(isPrintable) && !text.startsWith(" ") && !text.endsWith(" ");

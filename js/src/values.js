@@ -36,9 +36,14 @@ const ENTRY_FIELDS = {
 export function buildRecordRows(key, bytes) {
   const value = decodeForDisplay(bytes);
   const recordType = formatRecordKey(key).split("/")[0];
-  const hasPendingFields = recordType === "account" && value.length === RECORD_FIELDS.account.length + 1 + PENDING_FIELDS.length;
+  const hasPendingFields =
+    recordType === "account" && value.length === RECORD_FIELDS.account.length + 1 + PENDING_FIELDS.length;
   const fieldNames = hasPendingFields ? [...RECORD_FIELDS.account, ...PENDING_FIELDS] : RECORD_FIELDS[recordType];
-  const isKnownLayout = fieldNames !== undefined && Array.isArray(value) && "12".includes(value[0]) && value.length === fieldNames.length + 1;
+  const isKnownLayout =
+    fieldNames !== undefined &&
+    Array.isArray(value) &&
+    "12".includes(value[0]) &&
+    value.length === fieldNames.length + 1;
   if (!isKnownLayout) return [["held", formatValue(value)]];
   return fieldNames.map((fieldName, index) => [fieldName, formatField(fieldName, value[index + 1])]);
 }
@@ -46,7 +51,9 @@ export function buildRecordRows(key, bytes) {
 function formatField(name, field) {
   if (ENTRY_FIELDS[name] === undefined) return formatValue(field);
   if (field.length === 0) return "none";
-  return field.map((entry) => entry.map((part, index) => `${ENTRY_FIELDS[name][index]} ${formatValue(part)}`).join(", ")).join("\n");
+  return field
+    .map((entry) => entry.map((part, index) => `${ENTRY_FIELDS[name][index]} ${formatValue(part)}`).join(", "))
+    .join("\n");
 }
 
 const formatValue = (value) => (Array.isArray(value) ? `[${value.map(formatValue).join(", ")}]` : value);
@@ -95,7 +102,8 @@ const DECIMALS = new Map([
 ]);
 
 /** Returns an asset's decimal places, from the genesis document or else from its ISO 4217 code. */
-export const getDecimalPlaces = (asset, assets) => Number(assets.find(({ code }) => code === asset)?.exponent ?? DECIMALS.get(asset) ?? 2);
+export const getDecimalPlaces = (asset, assets) =>
+  Number(assets.find(({ code }) => code === asset)?.exponent ?? DECIMALS.get(asset) ?? 2);
 
 /** Formats an amount with all of its asset's decimal places. */
 export function formatAmount(amountMinor, asset, assets) {
@@ -126,16 +134,28 @@ export function labelFindings(findings) {
  */
 export function buildFindingRow(finding, formatMinor, label = finding.rule) {
   const { version, outcome, unit = "MINOR", window_s: windowSeconds = 0n } = finding;
-  const format = { MINOR: formatMinor, COUNT: String, BASIS_POINTS: (basisPoints) => `${basisPoints} bp`, SECONDS: (seconds) => `${seconds} s` }[unit] ?? String;
+  const format =
+    {
+      MINOR: formatMinor,
+      COUNT: String,
+      BASIS_POINTS: (basisPoints) => `${basisPoints} bp`,
+      SECONDS: (seconds) => `${seconds} s`,
+    }[unit] ?? String;
   const observed = format(finding.observed ?? finding.observed_minor);
   const threshold = format(finding.threshold ?? finding.threshold_minor);
-  const windowText = windowSeconds === 0n ? "" : windowSeconds === LIFETIME_WINDOW_S ? " since the account was opened" : ` in ${windowSeconds} s`;
+  const windowText =
+    windowSeconds === 0n
+      ? ""
+      : windowSeconds === LIFETIME_WINDOW_S
+        ? " since the account was opened"
+        : ` in ${windowSeconds} s`;
   return [`rule ${label}`, `version ${version}, ${outcome}: saw ${observed}${windowText} of ${threshold}`];
 }
 
 /** Formats a record's key for display, such as `account/` and hex, `asset/USD` or `rules`. */
 export function formatRecordKey(key) {
   const name = Array.from(key, (byte) => String.fromCharCode(byte)).join("");
-  for (const prefix of ["account/", "tier/"]) if (name.startsWith(prefix)) return `${prefix}${toHex(key.subarray(prefix.length))}`;
+  for (const prefix of ["account/", "tier/"])
+    if (name.startsWith(prefix)) return `${prefix}${toHex(key.subarray(prefix.length))}`;
   return /^[!-~]+$/.test(name) ? name : toHex(key);
 }

@@ -28,7 +28,8 @@ export function verifyProofFile(proofBytes, genesisBytes) {
 export function verifyPaymentProof(proofBytes, genesisBytes) {
   const verdict = verifyProofFile(proofBytes, genesisBytes);
   const genuine = verdict.ok === true;
-  const legs = verdict.status === "SETTLED" ? listPaidLegs(parseProof(proofBytes, "receipt"), parseGenesis(genesisBytes)) : [];
+  const legs =
+    verdict.status === "SETTLED" ? listPaidLegs(parseProof(proofBytes, "receipt"), parseGenesis(genesisBytes)) : [];
   const paymentFlags = { paid: legs.length > 0, reserved: genuine && verdict.status === "HELD" };
   return { ...verdict, genuine, ok: genuine && verdict.exit_code !== EXIT_INTERIM, ...paymentFlags, legs };
 }
@@ -40,7 +41,9 @@ function listPaidLegs(receipt, genesis) {
     amount: formatDecimal({ genesis }, movedMinor, asset),
     asset,
   });
-  return getPaidLegs(receipt).filter((leg) => leg.own).map(formatLeg);
+  return getPaidLegs(receipt)
+    .filter((leg) => leg.own)
+    .map(formatLeg);
 }
 
 /** Like `verifyProofFile`, for a network whose genesis file has already been parsed. */

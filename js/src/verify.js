@@ -61,7 +61,10 @@ export const verifyAbsence = (absence, network) =>
 /** Verifies the value of one key in the state after a block, or that the key is absent. */
 export function verifyRecord({ key, value, blind, state, block }, network) {
   function checkState() {
-    assertProof(value !== null || blind.every((byte) => byte === 0), "the blinding value must be zero for a record that does not exist");
+    assertProof(
+      value !== null || blind.every((byte) => byte === 0),
+      "the blinding value must be zero for a record that does not exist",
+    );
     const isProven = verifyStateProof(block.result.state_root, key, value, state, blind);
     assertProof(isProven, "the proof of this record does not match the state root");
     const description = value === null ? "contains no such record" : "contains exactly this record";
@@ -106,7 +109,10 @@ function buildBlockSteps(block, network) {
     for (const step of block.epochs) {
       const { header, result, certificate } = step;
       checkHeader(header, network, members);
-      assertProof(header.height > previousEndHeight, `the last block of epoch ${members.epoch} is not after the end of the previous epoch`);
+      assertProof(
+        header.height > previousEndHeight,
+        `the last block of epoch ${members.epoch} is not after the end of the previous epoch`,
+      );
       previousEndHeight = header.height;
       const commitsToMembers = bytesEqual(result.next_epoch, taggedHash("members", EPOCH_MEMBERS.encode(step.members)));
       assertProof(
@@ -226,7 +232,14 @@ function checkUnknownKind(transaction, { kind, account, id }, { chain, genesis }
   const mismatchMessage = "the transaction is for another network, or not the outcome's";
   assertProof(typeof kind === "bigint", mismatchMessage); // the outcome's kind has a name, so it is not the transaction's
   const arrayHeader = raw.subarray(0, raw[0] === 0xdc ? 3 : 1);
-  const expectedPrefix = concatBytes(arrayHeader, packInteger(kind), packInteger(chain), packInteger(genesis.lane), packBinary(account), packBinary(id));
+  const expectedPrefix = concatBytes(
+    arrayHeader,
+    packInteger(kind),
+    packInteger(chain),
+    packInteger(genesis.lane),
+    packBinary(account),
+    packBinary(id),
+  );
   assertProof(bytesEqual(raw.subarray(0, expectedPrefix.length), expectedPrefix), mismatchMessage);
   return (
     `the transaction is for this network, and of kind ${kind}, which this release does not know:` +
@@ -271,6 +284,9 @@ function checkOrdered(bodyId, { outcome, transaction_path: path, block }, ordere
 
 function checkMerklePath(leafKind, leaf, index, path, root) {
   const computedRoot = computeRootFromPath(leaf, index, path);
-  assertProof(computedRoot !== null && bytesEqual(computedRoot, root), `the path does not lead from the ${leafKind} to the block's root`);
+  assertProof(
+    computedRoot !== null && bytesEqual(computedRoot, root),
+    `the path does not lead from the ${leafKind} to the block's root`,
+  );
   return `the ${leafKind} stands at index ${index} under root ${toHex(root)}`;
 }

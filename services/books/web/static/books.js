@@ -48,7 +48,13 @@
       },
       axes: [
         { ...axis, grid: hidden, values: "{HH}:{mm}", size: 28, space: 60 },
-        { ...axis, grid: { stroke: getCssVariable("--line"), width: 1 }, size: 48, space: 36, values: (_, ticks) => ticks.map((tick) => compactFormat.format(tick)) },
+        {
+          ...axis,
+          grid: { stroke: getCssVariable("--line"), width: 1 },
+          size: 48,
+          space: 36,
+          values: (_, ticks) => ticks.map((tick) => compactFormat.format(tick)),
+        },
       ],
       series: [
         {},
@@ -60,7 +66,13 @@
           points: hidden,
         },
       ],
-      hooks: { setCursor: [(chart) => { caption.textContent = chart.cursor.idx == null ? caption.dataset.says : labels[chart.cursor.idx]; }] },
+      hooks: {
+        setCursor: [
+          (chart) => {
+            caption.textContent = chart.cursor.idx == null ? caption.dataset.says : labels[chart.cursor.idx];
+          },
+        ],
+      },
     };
     container.replaceChildren();
     charts.add({ container, chart: new uPlot(options, [xs, ys], container) });
@@ -73,14 +85,19 @@
   }
 
   function resizeCharts() {
-    for (const { container, chart } of charts) chart.setSize({ width: container.clientWidth - 16, height: container.clientHeight });
+    for (const { container, chart } of charts)
+      chart.setSize({ width: container.clientWidth - 16, height: container.clientHeight });
   }
 
   /* The live region is not refreshed while it has the focus or contains selected text. */
   function isUserInteracting() {
     const liveRegion = document.getElementById("live");
     const selection = getSelection();
-    return Boolean(liveRegion) && (liveRegion.contains(document.activeElement) || (!selection.isCollapsed && liveRegion.contains(selection.anchorNode)));
+    return (
+      Boolean(liveRegion) &&
+      (liveRegion.contains(document.activeElement) ||
+        (!selection.isCollapsed && liveRegion.contains(selection.anchorNode)))
+    );
   }
 
   function setStaleNotice(isStale) {
@@ -88,8 +105,12 @@
     if (notice) notice.hidden = !isStale;
   }
 
-  document.addEventListener("htmx:configRequest", (event) => { if (isUserInteracting()) event.detail.headers["Books-Seen"] = "busy"; });
-  document.addEventListener("htmx:beforeRequest", (event) => { if (document.hidden) event.preventDefault(); });
+  document.addEventListener("htmx:configRequest", (event) => {
+    if (isUserInteracting()) event.detail.headers["Books-Seen"] = "busy";
+  });
+  document.addEventListener("htmx:beforeRequest", (event) => {
+    if (document.hidden) event.preventDefault();
+  });
   document.addEventListener("htmx:responseError", () => setStaleNotice(true));
   document.addEventListener("htmx:sendError", () => setStaleNotice(true));
   document.addEventListener("htmx:oobAfterSwap", drawAllCharts);

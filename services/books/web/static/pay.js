@@ -5,17 +5,21 @@
   const form = document.getElementById("sign");
   const statusElement = document.getElementById("said");
   const wallet = window.ethereum;
-  const showStatus = (text) => { statusElement.textContent = text; };
+  const showStatus = (text) => {
+    statusElement.textContent = text;
+  };
 
   if (!wallet) {
-    showStatus(`No wallet was found in this browser. Install one that holds your key, or use the command ${form.dataset.command || "tallystick pay"}.`);
+    showStatus(
+      `No wallet was found in this browser. Install one that holds your key, or use the command ${form.dataset.command || "tallystick pay"}.`,
+    );
     return;
   }
   showStatus("");
 
   /* Wallets sign only for their active chain. Switching fails with error 4902 if the wallet does not know this one. */
   async function switchChain(chainId) {
-    if (await wallet.request({ method: "eth_chainId" }) === chainId) return;
+    if ((await wallet.request({ method: "eth_chainId" })) === chainId) return;
     await wallet.request({ method: "wallet_switchEthereumChain", params: [{ chainId }] });
   }
 
@@ -36,9 +40,11 @@
       form.requestSubmit();
     } catch (error) {
       const isUnknownChain = error && error.code === 4902;
-      showStatus(isUnknownChain
-        ? `Your wallet does not know this network. Add it with chain ID ${Number(form.dataset.chain)} and the RPC URL of your bank’s “tallystick web3 run” service.`
-        : `Nothing was signed: ${(error && error.message) || error}`);
+      showStatus(
+        isUnknownChain
+          ? `Your wallet does not know this network. Add it with chain ID ${Number(form.dataset.chain)} and the RPC URL of your bank’s “tallystick web3 run” service.`
+          : `Nothing was signed: ${(error && error.message) || error}`,
+      );
       button.disabled = false;
     }
   });
